@@ -33,6 +33,8 @@ pub const VOTES_PER_BATCH_MAX: usize = 1024;
 
 /// Maximum number of versions in a reply to a read.
 pub const CANDIDATES_MAX: usize = 16;
+/// Number of candidates that a read requests from each replica for one take.
+pub const CANDIDATES_PER_TAKE: usize = 4;
 /// Maximum number of versions in the reply to a reservation (R-4.3d).
 pub const RESERVED_AT_ONCE_MAX: usize = 64;
 /// Maximum number of bytes of contents in a reply. The last content may exceed the limit. The same
@@ -45,7 +47,7 @@ pub const SCAN_MAX: usize = 128;
 pub const SPREAD_MAX: u16 = 1024;
 /// Maximum number of indexes for the tuples of a space that have the same number of fields. Each
 /// index serves the templates of one shape (see `replica/reads/index/mod.rs`). Each client key gets
-/// an equal share of these indexes.
+/// an equal share of these indexes. Further shapes share one temporary index.
 pub const SHAPES_MAX: usize = 16;
 /// Time after which a replica evicts an unused index, in milliseconds.
 pub const INDEX_UNUSED_MS: u64 = 3_600_000;
@@ -98,8 +100,8 @@ pub const VOTED_INSTANCES_PER_REPLICA_MAX: usize = 16 * 1024;
 /// watermark + UNSETTLED_TAKES_MAX`.
 pub const UNSETTLED_TAKES_MAX: u64 = 4096;
 /// Default limit on the bytes of the waiters and absence checks of one client key. Each is charged
-/// for its template plus [`WAITER_OVERHEAD_BYTES`], so about 5,000 operations with small templates
-/// fit.
+/// for its template plus [`WAITER_OVERHEAD_BYTES`], so a session can have about 4,000 waiters
+/// with small templates.
 pub const WAITING_BYTES_PER_CLIENT: usize = 16 * 1024 * 1024;
 /// Memory overhead of a waiter or an absence check, in addition to its template.
 pub const WAITER_OVERHEAD_BYTES: usize = 3072;

@@ -33,6 +33,8 @@ const LAST_REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for receiving one frame. The check runs at this interval, so a slow frame closes the
 /// connection after one to two minutes.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
+/// The replica reads no requests of a client while this fraction of its send queue is full.
+const PAUSE_FRACTION: usize = 4;
 
 /// The limit against which a connection counts until the running replica admits it.
 #[derive(Debug)]
@@ -99,15 +101,25 @@ async fn serve_client(
         id,
         generation,
         name: identity.name.clone(),
-        writer,
-        closer,
+        writer: writer.clone(),
+        closer: closer.clone(),
     };
     lane.send_now(Arrival::ClientOpened(client, connection));
     let decode = |frame: &[u8]| {
         codec::decode_client(frame).map(|request| Arrival::Client(client, id, request, None))
     };
     let who = identity.to_string();
-    read(shared, &mut reader, &lane, client.key, &who, decode).await;
+    let limits = &shared.settings.connections;
+    let pause = Some((
+        &writer,
+        limits.send_queue_bytes_per_connection / PAUSE_FRACTION,
+    ));
+    tokio::select! {
+        () = read(shared, &mut reader, &lane, (client.key, &who), pause, decode) => {}
+        () = writer.stalled(limits.send_timeout) => {
+            shared.close_unread(client.key, &identity.name, &writer, &closer);
+        }
+    }
     lane.send_now(Arrival::ClientClosed(client, id));
 }
 
@@ -145,8 +157,8 @@ async fn serve_peer(
         shared,
         &mut reader,
         &lane,
-        PublicKey(identity.key),
-        &who,
+        (PublicKey(identity.key), &who),
+        None,
         decode,
     )
     .await;
@@ -174,12 +186,13 @@ pub(crate) async fn wal_positions(lane: &Lane<Arrival>, peer: ReplicaId) -> Opti
 }
 
 /// Passes messages to the driver until the connection ends. An invalid message ends the connection.
+/// `pause` applies back pressure: reading waits while the given send queue holds more bytes.
 async fn read(
     shared: &Shared,
     reader: &mut FrameReader,
     lane: &Lane<Arrival>,
-    key: PublicKey,
-    who: &str,
+    (key, who): (PublicKey, &str),
+    pause: Option<(&FrameWriter, usize)>,
     decode: impl Fn(&[u8]) -> Result<Arrival, DecodeError>,
 ) {
     let close_as_faulty = |reader: &FrameReader, why: &str| {
@@ -199,6 +212,9 @@ async fn read(
             // The driver also gets the messages that preceded an invalid one.
             prechecker.send(lane, &mut chunk).await;
             long_frame = None;
+            if let Some((replies, queued_bytes_max)) = pause {
+                replies.drained_to(queued_bytes_max).await;
+            }
         }
         match decoded {
             Ok(Decoded::FullChunk) => continue,

@@ -124,6 +124,9 @@ pub struct ConnectionLimits {
     pub send_queue_bytes_per_client: usize,
     /// Limit on the unsent bytes for all clients, checked at the same intervals.
     pub send_queue_bytes_total: usize,
+    /// A client is disconnected if it reads none of its queued replies for this time, or up to twice
+    /// this time.
+    pub send_timeout: Duration,
 }
 
 impl Default for ConnectionLimits {
@@ -134,6 +137,7 @@ impl Default for ConnectionLimits {
             send_queue_bytes_per_connection: 8 << 20,
             send_queue_bytes_per_client: 32 << 20,
             send_queue_bytes_total: 256 << 20,
+            send_timeout: Duration::from_secs(10),
         }
     }
 }

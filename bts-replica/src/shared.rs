@@ -117,6 +117,20 @@ pub(crate) fn wal_rejected(name: &str) -> String {
 }
 
 impl Shared {
+    /// Closes the connection of a client that does not read its replies.
+    pub(crate) fn close_unread(
+        &self,
+        key: PublicKey,
+        name: &str,
+        writer: &FrameWriter,
+        closer: &Closer,
+    ) {
+        let why = format!("{} bytes of replies were not read", writer.queued_bytes());
+        closer.close(&why);
+        let name = format!("client {name}");
+        self.event_log.record(EventKind::TooSlow, key, &name, &why);
+    }
+
     pub(crate) fn new(settings: Settings) -> Self {
         let configuration = settings.cluster.configuration();
         let id = settings

@@ -9,6 +9,7 @@ mod load;
 mod measure;
 mod options;
 mod report;
+mod sweep;
 mod tuples;
 pub mod usage;
 mod worker;
@@ -20,7 +21,6 @@ use bts_client::Config;
 use bts_core::ids::SpaceName;
 
 use environment::Environment;
-use measure::Figures;
 use report::Report;
 
 pub use error::BenchError;
@@ -56,10 +56,8 @@ pub async fn run(
     let json = context.json;
     let mut environment = Environment::prepare(options, context)?;
     until(interrupted(), environment.open()).await?;
-    let mut report = Report::new(options, environment.size());
-    let mut all = Vec::new();
     let table = |text: &str| if json { Ok(()) } else { print(text) };
-    let measuring = measure_all(options, &mut environment, &mut report, &table, &mut all);
+    let measuring = measure_all(options, &mut environment, &table);
     let measured = until(interrupted(), measuring).await;
     let cleared = until(interrupted(), async {
         let cleared = environment.clear().await;
@@ -67,9 +65,10 @@ pub async fn run(
         cleared
     });
     let cleared = cleared.await;
-    measured.and(cleared)?;
+    let results = measured?;
+    cleared?;
     if json {
-        print(&report.as_json(&all).to_string())?;
+        print(&results.to_string())?;
     }
     Ok(())
 }
@@ -85,15 +84,16 @@ async fn until<T>(
     }
 }
 
-/// Adds the results of each workload to `all`, and prints them as rows of the table. After a
-/// failure, `all` contains the results measured so far.
+/// Prints the results as rows of a table, and returns them as JSON.
 async fn measure_all(
     options: &Bench,
     environment: &mut Environment,
-    report: &mut Report<'_>,
     print: &dyn Fn(&str) -> Result<(), BenchError>,
-    all: &mut Vec<Figures>,
-) -> Result<(), BenchError> {
+) -> Result<serde_json::Value, BenchError> {
+    if options.sweep {
+        return sweep::run(&environment.worker().await?.space, print).await;
+    }
+    let (mut report, mut all) = (Report::new(options, environment.size()), Vec::new());
     print(&report.describe_setup())?;
     report.bytes_per_tuple = environment.fill().await?;
     print(&report.head())?;
@@ -111,5 +111,5 @@ async fn measure_all(
             all.push(figures);
         }
     }
-    Ok(())
+    Ok(report.as_json(&all))
 }

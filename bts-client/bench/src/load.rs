@@ -6,7 +6,7 @@ use std::str::FromStr;
 /// client key.
 const CLIENTS_MAX: usize = 256;
 /// Maximum number of concurrent operations of a client.
-const IN_FLIGHT_MAX: usize = 1024;
+const IN_FLIGHT_MAX: usize = 8192;
 
 /// A concurrency level: a number of clients, each with a number of operations in flight.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ mod tests {
         let of = |clients, in_flight| Ok(Load { clients, in_flight });
         assert_eq!(Load::from_str("4"), of(4, 1));
         assert_eq!(Load::from_str("32x8"), of(32, 8));
-        for wrong in ["", "0", "x8", "4x", "4x0", "257", "4x1025", "-1", "4x8x2"] {
+        for wrong in ["", "0", "x8", "4x", "4x0", "257", "4x8193", "-1", "4x8x2"] {
             assert!(Load::from_str(wrong).is_err(), "{wrong}");
         }
     }

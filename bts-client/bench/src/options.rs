@@ -18,6 +18,10 @@ pub struct Bench {
     /// Measure all workloads
     #[arg(long, conflicts_with = "workloads")]
     all: bool,
+    /// Instead of workloads, measure each kind of call with 8 to 4,096 concurrent calls of one
+    /// client, and with tuples of 64 bytes and 30 KB. Takes a few minutes
+    #[arg(long, conflicts_with_all = ["workloads", "all", "clients", "seconds", "size", "live", "backlog"])]
+    pub(crate) sweep: bool,
     /// Loads to measure, as numbers of clients; 32x8 means 32 clients with 8 concurrent operations
     /// each
     #[arg(

@@ -29,6 +29,8 @@ pub(crate) enum Tag {
     Mixed,
     /// Claimed and committed by the workload `tree`.
     Node,
+    /// Used by `--sweep`.
+    Swept,
 }
 
 impl Tag {
@@ -42,6 +44,7 @@ impl Tag {
             Self::Work => "bench-work",
             Self::Mixed => "bench-mixed",
             Self::Node => "bench-node",
+            Self::Swept => "bench-swept",
         }
     }
 }

@@ -137,6 +137,9 @@ impl<V, R> Write<V, R> {
     }
 
     pub(crate) fn answer(self, result: Result<R, Error>) {
+        if result.is_ok() {
+            CallState::current().note_served();
+        }
         // The caller may have stopped waiting.
         let _ = self.answer.send(result);
     }

@@ -1,6 +1,7 @@
 //! The client: connects to all replicas of a cluster, and gives access to its spaces.
 
 pub(crate) mod combining;
+pub(crate) mod local_queues;
 pub(crate) mod transfers;
 
 use std::collections::BTreeMap;
@@ -11,8 +12,8 @@ use std::time::Duration;
 use bts_core::client::{self as machine, Handle, Op, Options, Outcome};
 use bts_core::content::NewTuple;
 use bts_core::file::Root;
-use bts_core::ids::{ContentHash, PublicKey, ReplicaId, Session, SpaceName};
-use bts_core::limits::CANDIDATES_MAX;
+use bts_core::ids::{ContentHash, PublicKey, ReplicaId, Session, SpaceName, VersionId};
+use bts_core::limits::CANDIDATES_PER_TAKE;
 use bts_core::message::Pause;
 use bts_core::message::{Refused, StatusReport};
 use bts_core::time::Span;
@@ -25,18 +26,20 @@ use tokio_util::task::TaskTracker;
 
 use crate::access::now_us;
 use crate::client::combining::Queues;
+use crate::client::local_queues::LocalQueues;
 use crate::client::transfers::Transfers;
 use crate::config::transitions::Follower;
 use crate::config::{Config, Timeout};
 use crate::driver::Driver;
 use crate::driver::connection::printable;
 use crate::driver::operation::{
-    Command, Commands, Completion, Operation, TimeoutInfo, WatchEvents,
+    Command, Commands, Completion, Loan, Operation, TimeoutInfo, WatchEvents,
 };
 use crate::driver::process::Process;
 use crate::driver::replicas::ConnectionTable;
+use crate::entries::awaited::Awaited;
 use crate::error::{Effect, Error, Forked, LinkState};
-use crate::runtime::calls::CallState;
+use crate::runtime::calls::{CallState, Dependent};
 use crate::runtime::host;
 use crate::runtime::lru::SharedLru;
 use crate::runtime::shutdown::Shutdown;
@@ -50,9 +53,6 @@ const THRIFTY_FROM: usize = 4;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a closing client waits until the tuples of cancelled takes are back in the space.
 const PUT_BACK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Number of candidates (matching entries) that a read requests from each replica. Prefetching can
-/// request more.
-const CANDIDATES: u8 = 4;
 /// Number of random low bits in a session number, so that clients that start at the same time get
 /// different numbers.
 const SESSION_RANDOM_BITS: u32 = 12;
@@ -89,6 +89,9 @@ pub(crate) struct Shared {
     /// The pending increments of counters, and the pending appends to logs.
     pub(crate) additions: Queues<i64, i64>,
     pub(crate) appends: Queues<NewTuple, u64>,
+    /// The other writes of keys.
+    pub(crate) local_queues: LocalQueues,
+    pub(crate) awaited: Awaited,
     /// Whether this client key has marked a space as sealed.
     pub(crate) sealed: SharedLru<SpaceName, bool>,
     /// Lower bound for the queue position (*place*) of this client's next task.
@@ -240,7 +243,7 @@ impl Client {
             configuration: Arc::clone(configuration),
             key: config.identity.signing_key().clone(),
             session,
-            candidates: CANDIDATES,
+            candidates: CANDIDATES_PER_TAKE as u8,
             resend: RESEND_DELAY,
             thrifty_from: THRIFTY_FROM,
             roots: Process::current().verified.clone(),
@@ -273,6 +276,8 @@ impl Client {
             undelivered: TaskTracker::new(),
             additions: Queues::default(),
             appends: Queues::default(),
+            local_queues: LocalQueues::default(),
+            awaited: Awaited::default(),
             sealed: SharedLru::new(),
             next_place: AtomicU64::new(0),
             unreadable: SharedLru::new(),
@@ -452,6 +457,12 @@ impl Shared {
         Operation::start(&self.commands, handle, op, timeout, events)
     }
 
+    /// Returns the loan of a version that a callback has declined.
+    pub(crate) fn loan(&self, id: VersionId) -> Loan {
+        let commands = self.commands.clone();
+        Loan { id, commands }
+    }
+
     /// Fails if the process was forked after the client had been created.
     pub(crate) fn check_process(&self) -> Result<(), Forked> {
         self.commands.check_process()
@@ -511,23 +522,34 @@ impl Shared {
 
     /// Waits until the current call has used up its timeout, and returns the error. `work` is the
     /// background work for which the call waits.
-    pub(crate) async fn time_out(&self, timeout: Timeout, work: &CallState) -> Error {
-        let Some(after) = timeout.duration() else {
-            return std::future::pending().await;
-        };
-        let call = CallState::current();
-        while self.check_process().is_ok()
-            && let Some(left) = self.connections.left_of(timeout, &call)
-            && !left.is_zero()
-        {
-            self.sleep(left).await;
-        }
-        let (sender, mut explained) = oneshot::channel();
-        self.send(Command::Explain(work.clone(), after, sender));
-        match self.commands.answer(&mut explained).await {
-            Ok(Some(overdue)) => self.timeout_error(overdue, Effect::None),
-            Ok(None) => Error::Closed,
-            Err(forked) => forked.into(),
+    pub(crate) fn time_out(
+        &self,
+        timeout: Timeout,
+        work: &CallState,
+    ) -> impl Future<Output = Error> {
+        let mut dependent = Dependent::of(work);
+        async move {
+            let Some(after) = timeout.duration() else {
+                return std::future::pending().await;
+            };
+            let call = dependent.call.clone();
+            let left = || self.connections.left_of(timeout, &call).unwrap_or_default();
+            loop {
+                while self.check_process().is_ok() && !left().is_zero() {
+                    self.sleep(left()).await;
+                    dependent.inherit();
+                }
+                let (sender, mut explained) = oneshot::channel();
+                self.send(Command::Explain(work.clone(), after, sender));
+                let explained = self.commands.answer(&mut explained).await;
+                dependent.inherit();
+                match explained {
+                    Ok(Some(_)) if !left().is_zero() => {}
+                    Ok(Some(overdue)) => return self.timeout_error(overdue, Effect::None),
+                    Ok(None) => return Error::Closed,
+                    Err(forked) => return forked.into(),
+                }
+            }
         }
     }
 
@@ -537,8 +559,10 @@ impl Shared {
             after,
             answered,
             is_quorum_missing,
+            stage,
         } = overdue;
         let mut answers = self.connections.answers(answered.keys().copied().collect());
+        answers.stage = stage;
         for (replica, refused) in answered {
             if let Some(refused) = refused {
                 let reason = printable(&refused.to_string());
@@ -593,8 +617,6 @@ fn new_session() -> Session {
     let random = host::random::<u64>() % (1 << SESSION_RANDOM_BITS);
     Session(now_us().wrapping_shl(SESSION_RANDOM_BITS) | random)
 }
-
-const _: () = assert!((CANDIDATES as usize) <= CANDIDATES_MAX);
 
 #[cfg(test)]
 mod tests {

@@ -25,7 +25,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Timeout {
     /// The operation fails after this time. An operation that waits for a match fails only if no
-    /// quorum was reachable for this time. A pause of the cluster does not count.
+    /// quorum was reachable for this time. A pause of the cluster does not count, nor does the wait
+    /// in a local queue while earlier calls finish.
     ExceptWaiting(Duration),
     /// Like `ExceptWaiting`, but the wait for a match counts.
     ExceptPauses(Duration),

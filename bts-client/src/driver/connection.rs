@@ -61,7 +61,8 @@ pub(crate) enum Event {
 /// The sending side of a connection.
 #[derive(Debug)]
 pub(crate) enum Writer {
-    Quic(FrameWriter),
+    /// A connection, with its version of the protocol.
+    Quic(FrameWriter, u16),
     Simulated(Arc<dyn SimulatedHost>),
 }
 
@@ -257,13 +258,15 @@ impl Connection {
     }
 
     /// Connects, and waits until the replica has accepted the client.
-    async fn connect(&self) -> Result<(FrameReader, FrameWriter), LinkState> {
+    async fn connect(&self) -> Result<(FrameReader, Writer), LinkState> {
         let of = |error: LinkError| LinkState::of(&error);
         let handshakes = Process::current().handshakes_with(&self.info.address);
         let mut permit = Some(handshakes.acquire().await);
         let cluster = self.table.cluster();
         let peer = self.dialer.connect(&self.info, &cluster).await;
-        let (mut reader, writer, closer) = peer.map_err(of)?.link.split();
+        let link = peer.map_err(of)?.link;
+        let version = link.version;
+        let (mut reader, writer, closer) = link.split();
         self.table.set_route(self.replica, closer.route());
         let mut frame = codec::encode(&self.hello);
         loop {
@@ -274,7 +277,7 @@ impl Connection {
             let reply = self.hello_reply(&mut reader).await?;
             let HelloReply::Paused(pause, attestation) = reply else {
                 self.check_hello_reply(reply).await?;
-                return Ok((reader, writer));
+                return Ok((reader, Writer::Quic(writer, version)));
             };
             // The other clients of this process need attestations too.
             drop(permit.take());
@@ -340,10 +343,10 @@ impl Connection {
 
     /// Passes all replies to the driver. Returns why the connection ended, or `None` if the driver
     /// has ended.
-    async fn serve(&self, mut reader: FrameReader, writer: FrameWriter) -> Option<String> {
+    async fn serve(&self, mut reader: FrameReader, writer: Writer) -> Option<String> {
         tracing::info!(replica = %self.info.name, address = self.info.address, "connected");
         self.table.set_state(self.replica, LinkState::Connected);
-        let connected = Event::Connected(self.replica, Writer::Quic(writer));
+        let connected = Event::Connected(self.replica, writer);
         self.events.send(connected).await.ok()?;
         loop {
             let mut replies = Vec::new();

@@ -6,7 +6,6 @@
 pub(crate) mod attestations;
 pub(crate) mod connection;
 pub(crate) mod operation;
-mod pacer;
 pub(crate) mod process;
 pub(crate) mod replicas;
 mod spans;
@@ -38,7 +37,6 @@ use crate::runtime::calls::CallState;
 use crate::runtime::clock::{Clock, uptime};
 use connection::{Connections, Event, Writer};
 use operation::{Command, Completion, Invocation, WatchEvents};
-use pacer::Pacer;
 use replicas::ConnectionTable;
 use spans::Spans;
 
@@ -63,7 +61,10 @@ struct Waiting {
     answer: oneshot::Sender<Completion>,
     timeout: Timeout,
     call: CallState,
+    /// When the operation began, plus its time in local queues.
     began: Time,
+    /// Whether the operation waits until a tuple matches.
+    awaits_tuple: bool,
     /// When to check whether the operation has timed out.
     deadline: Option<Time>,
     events: Option<WatchEvents>,
@@ -106,7 +107,6 @@ pub(crate) struct Driver {
     table: Arc<ConnectionTable>,
     machine: Client,
     outputs: Outputs,
-    pacer: Pacer,
     clock: Clock,
     writers: BTreeMap<ReplicaId, Writer>,
     /// When the connections to a quorum were lost. `None` while a quorum is connected.
@@ -149,7 +149,6 @@ impl Driver {
             machine,
             follower,
             outputs: Outputs::default(),
-            pacer: Pacer::default(),
             clock: Clock::start(),
             writers: BTreeMap::new(),
             no_quorum_since: Some(Time::ZERO),
@@ -227,12 +226,13 @@ impl Driver {
             }
             Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
             Command::PutBack(op) => self.input(Input::Background(op)),
+            Command::Release(id) => self.input(Input::Release(id)),
             Command::Explain(work, after, answer) => {
-                let step = self
-                    .calls
-                    .iter()
-                    .find(|(_, waiting)| waiting.call.is(&work));
-                let _ = answer.send(self.overdue(step.map(|(handle, _)| *handle), after));
+                let steps = self.calls.iter();
+                let mut steps = steps.filter(|(_, waiting)| waiting.call.is(&work));
+                let step = steps.next().map(|(handle, _)| *handle);
+                step.into_iter().for_each(|step| self.update_queued(step));
+                let _ = answer.send(self.overdue(step, after));
             }
             Command::Ready {
                 within,
@@ -265,15 +265,7 @@ impl Driver {
             Event::Replies(replica, replies) => {
                 for reply in replies {
                     self.warn_if_throttled(replica, &reply);
-                    let is_refusal = matches!(reply.body, ReplyBody::Refused(_));
-                    let refused = self.machine.handle_of(reply.request).filter(|_| is_refusal);
                     self.input(Input::Reply(replica, reply));
-                    // An operation that waits for capacity at the replicas must not block others.
-                    if let Some(handle) = refused
-                        && self.machine.answered(handle).len() >= self.size.quorum()
-                    {
-                        self.pacer.forget(handle);
-                    }
                 }
             }
             Event::Paused => self.on_paused(),
@@ -346,6 +338,7 @@ impl Driver {
             timeout,
             call,
             began: self.now(),
+            awaits_tuple: op.waits() && matches!(op, Op::Read { .. } | Op::Take { .. }),
             deadline,
             events,
         };
@@ -356,29 +349,12 @@ impl Driver {
             spans.begin(handle, &op);
         }
         self.calls.insert(handle, waiting);
-        if let Some(op) = self.pacer.hold(handle, op) {
-            self.input(Input::Invoke(handle, op));
-        }
-        self.begin_paced();
-    }
-
-    /// Begins the operations that fit into the pacer's window.
-    fn begin_paced(&mut self) {
-        let now = self.now();
-        while let Some((handle, op)) = self.pacer.next(now) {
-            if let Some(waiting) = self.calls.get_mut(&handle) {
-                waiting.began = now;
-            }
-            self.input(Input::Invoke(handle, op));
-        }
+        self.input(Input::Invoke(handle, op));
     }
 
     /// Cancels an operation, and returns how it ended. `Closed` means that the cancellation ended
     /// it.
     fn cancel(&mut self, handle: Handle) -> Option<Completion> {
-        if self.pacer.holds(handle) {
-            return Some(Completion::Closed(Effect::None));
-        }
         self.input(Input::Cancel(handle));
         let done = &mut self.outputs.done;
         let position = done.iter().position(|(other, _)| *other == handle)?;
@@ -410,7 +386,7 @@ impl Driver {
     /// the session has sent no take request, or if no quorum is connected.
     fn settle(&mut self) {
         let now = self.now();
-        let is_wanted = !self.settling && self.machine.has_sent_take();
+        let is_wanted = self.closing.is_some() && !self.settling && self.machine.has_sent_take();
         if !is_wanted || !self.machine.is_idle() || !self.has_quorum() {
             return;
         }
@@ -460,11 +436,10 @@ impl Driver {
 
     /// Tells callers how their operations ended.
     fn deliver(&mut self) {
+        self.count_queued();
         // Putting back the tuple of a dropped take can add outcomes.
         while !self.outputs.done.is_empty() {
-            let now = self.now();
             for (handle, outcome) in std::mem::take(&mut self.outputs.done) {
-                self.pacer.on_done(handle, now);
                 self.answer(handle, Completion::Outcome(outcome));
             }
         }
@@ -474,7 +449,6 @@ impl Driver {
     /// for the rest of the batch.
     fn flush(&mut self) {
         self.deliver();
-        self.begin_paced();
         let now = self.now();
         if self.machine.batch_until().is_none_or(|until| until <= now) {
             self.send();
@@ -488,18 +462,20 @@ impl Driver {
             // Delivery may put back the tuples of dropped takes, and these writes need a signature
             // too.
             self.deliver();
-            self.begin_paced();
             self.machine.sign(self.now(), &mut self.outputs);
         }
         let mut encoded = Encoded::default();
-        for (replica, request) in self.outputs.send.drain(..) {
+        for (replica, mut request) in self.outputs.send.drain(..) {
             if let Some(spans) = &mut self.spans
                 && let Some(handle) = self.machine.handle_of(request.request)
             {
                 spans.on_sent(handle, &request);
             }
             let writer = match self.writers.get(&replica) {
-                Some(Writer::Quic(writer)) => writer,
+                Some(Writer::Quic(writer, version)) => {
+                    request = request.downgraded_to(*version).map_or(request, Arc::new);
+                    writer
+                }
                 Some(Writer::Simulated(host)) => {
                     host.send(replica, request);
                     continue;
@@ -540,7 +516,6 @@ impl Driver {
             spans.end(handle, ended);
         }
         self.inspections.remove(&handle);
-        self.pacer.forget(handle);
         if let Some(at) = waiting.deadline {
             self.deadlines.remove(&(at, handle));
         }

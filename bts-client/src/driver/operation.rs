@@ -8,13 +8,13 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bts_core::client::{Handle, Op, Outcome, WatchEvent};
-use bts_core::ids::ReplicaId;
+use bts_core::ids::{ReplicaId, VersionId};
 use bts_core::message::Refused;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::Timeout;
 use crate::error::Error;
-use crate::error::{Effect, Forked};
+use crate::error::{Effect, Forked, Stage};
 use crate::runtime::calls::CallState;
 
 /// A command from a caller to the driver.
@@ -27,6 +27,8 @@ pub(crate) enum Command {
     /// Runs an operation that puts a tuple back, because the caller dropped the future before it
     /// received the tuple.
     PutBack(Op),
+    /// Ends the loan of a declined version.
+    Release(VersionId),
     /// Asks why background work has not finished within this time. The work continues.
     Explain(CallState, Duration, oneshot::Sender<TimeoutInfo>),
     /// Waits for the connections to a quorum, at most for the time `within`, or for `in_a_pause`
@@ -77,6 +79,7 @@ pub(crate) struct TimeoutInfo {
     pub(crate) answered: BTreeMap<ReplicaId, Option<Refused>>,
     /// Whether a missing quorum caused the timeout.
     pub(crate) is_quorum_missing: bool,
+    pub(crate) stage: Stage,
 }
 
 /// A handle to the driver of a client. It works only in the process that created the client.
@@ -141,6 +144,20 @@ impl Drop for Commands {
         if self.check_process().is_err() {
             std::mem::forget(self.sender.take());
         }
+    }
+}
+
+/// Keeps the other takes of the client from a version that a callback has declined, so that the
+/// caller can take the version by itself.
+#[derive(Debug)]
+pub(crate) struct Loan {
+    pub(crate) id: VersionId,
+    pub(crate) commands: Commands,
+}
+
+impl Drop for Loan {
+    fn drop(&mut self) {
+        let _ = self.commands.send(Command::Release(self.id.clone()));
     }
 }
 
@@ -212,6 +229,7 @@ impl Drop for Operation {
         // be in the channel.
         self.answer.close();
         let command = match self.answer.try_recv() {
+            Ok(Completion::Outcome(Outcome::Declined(lent))) => Some(Command::Release(lent.id)),
             Ok(Completion::Outcome(undelivered)) => Op::put_back(undelivered).map(Command::PutBack),
             Ok(_) => None,
             Err(_) => Some(Command::Cancel(self.handle)),

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 
 use super::attestations::Attestations;
 use crate::config::Timeout;
-use crate::error::{self, LinkState, MissingAnswer, ReplicaAnswers};
+use crate::error::{self, LinkState, MissingAnswer, ReplicaAnswers, Stage};
 use crate::runtime::calls::CallState;
 use crate::runtime::clock::uptime;
 use crate::runtime::mutex::lock;
@@ -211,7 +211,10 @@ impl ConnectionTable {
 
     /// Returns how much of its timeout a call has left, or `None` if it has no timeout.
     pub(crate) fn left_of(&self, timeout: Timeout, call: &CallState) -> Option<Duration> {
-        let left = call.left_of(timeout.duration()?);
+        let left = match timeout {
+            Timeout::Total(total) => call.left_of(total),
+            default => call.left_except_queued(default.duration()?),
+        };
         Some(left.max(self.left_after_pause(timeout)))
     }
 
@@ -270,6 +273,7 @@ impl ConnectionTable {
                 .map(|replica| cluster.name_at(*replica).into())
                 .collect(),
             refused: BTreeMap::new(),
+            stage: Stage::Other,
         }
     }
 }

@@ -10,7 +10,7 @@ use super::operation::{Completion, TimeoutInfo};
 use super::{Driver, QuorumWaiter};
 use crate::config::Timeout;
 use crate::error::Effect;
-use crate::error::Error;
+use crate::error::{Error, Stage};
 
 /// The driver wakes at least this often, so that a longer gap shows that the process was suspended.
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,19 +66,19 @@ impl Driver {
     /// match. A wait for a match ends if no quorum has answered the operation, or if no quorum was
     /// connected for the whole timeout. Returns false if the operation has timed out.
     fn extend_deadline(&mut self, handle: Handle) -> bool {
+        self.update_queued(handle);
         let is_answered = self.machine.answered(handle).len() >= self.size.quorum();
         let now = self.now();
         let Some(waiting) = self.calls.get_mut(&handle) else {
             return false;
         };
         let until = match waiting.timeout {
-            Timeout::Total(total) | Timeout::ExceptPauses(total) => {
-                now + span(waiting.call.left_of(total))
-            }
+            Timeout::Total(total) => now + span(waiting.call.left_of(total)),
+            Timeout::ExceptPauses(total) => now + span(waiting.call.left_except_queued(total)),
             Timeout::ExceptWaiting(timeout) if is_answered => {
                 self.no_quorum_since.unwrap_or(now) + span(timeout)
             }
-            Timeout::ExceptWaiting(_) => now,
+            Timeout::ExceptWaiting(timeout) => waiting.began + span(timeout),
             Timeout::Never => return false,
         };
         let until = until.max(now + span(self.table.left_after_pause(waiting.timeout)));
@@ -88,6 +88,24 @@ impl Driver {
             self.deadlines.insert((until, handle));
         }
         may_wait
+    }
+
+    /// Excludes the time that an operation has been queued so far from its default timeout.
+    pub(super) fn update_queued(&mut self, handle: Handle) {
+        let waited = self.machine.queued_time(handle);
+        self.outputs.queued.push((handle, waited));
+        self.count_queued();
+    }
+
+    /// Excludes the reported times in local queues from the default timeouts.
+    pub(super) fn count_queued(&mut self) {
+        for (handle, waited) in self.outputs.queued.drain(..) {
+            if let Some(waiting) = self.calls.get_mut(&handle) {
+                waiting.began = waiting.began + waited;
+                let waited = Duration::from_micros(waited.as_micros());
+                waiting.call.add_queued(waited);
+            }
+        }
     }
 
     /// Restarts the timeouts of the operations that wait for a match, so that the replicas of a new
@@ -111,12 +129,15 @@ impl Driver {
     pub(super) fn end_now(&mut self, handle: Handle) {
         let waiting = self.calls.get(&handle);
         let after = waiting.and_then(|waiting| waiting.timeout.duration());
-        let overdue = self.overdue(Some(handle), after.unwrap_or_default());
+        let mut overdue = self.overdue(Some(handle), after.unwrap_or_default());
         let effect = match self.cancel(handle) {
             Some(Completion::Closed(effect)) => effect,
             Some(ended) => return self.answer(handle, ended),
             None => Effect::Possible,
         };
+        if effect == Effect::Possible {
+            overdue.stage = Stage::Other;
+        }
         self.answer(handle, Completion::TimedOut(overdue, effect));
     }
 
@@ -128,11 +149,20 @@ impl Driver {
         answered.retain(|replica, _| self.writers.contains_key(replica));
         // Missing answers do not show a lost quorum if earlier steps left the replicas little time.
         let waiting = step.and_then(|step| self.calls.get(&step));
-        let waiting = waiting.filter(|_| step.is_some_and(|step| !self.pacer.holds(step)));
         let had_time =
             waiting.is_some_and(|waiting| self.now().since(waiting.began) >= span(after / 2));
         let is_unanswered = had_time && answered.len() < self.size.quorum();
+        let is_unrefused = answered.values().flatten().count() < self.size.weak_quorum();
+        let is_unmatched = answered.len() >= self.size.quorum()
+            && is_unrefused
+            && waiting.is_some_and(|waiting| waiting.awaits_tuple);
+        let stage = match step {
+            Some(step) if self.machine.is_queued(step) => Stage::Queued,
+            _ if is_unmatched => Stage::Unmatched,
+            _ => Stage::Other,
+        };
         TimeoutInfo {
+            stage,
             after,
             answered,
             is_quorum_missing: is_unanswered || !self.has_quorum(),

@@ -3,6 +3,9 @@
 //!
 //! Leases, large values, keys and [`Space`](crate::Space) are built on this layer.
 
+#[cfg_attr(not(feature = "tasks"), expect(dead_code))]
+pub(crate) mod awaited;
+pub(crate) mod count;
 pub(crate) mod lease;
 pub(crate) mod page;
 pub(crate) mod watch;
@@ -29,6 +32,7 @@ use crate::access::WriteOptions;
 use crate::client::Shared;
 use crate::client::transfers::Progress;
 use crate::config::Timeout;
+use crate::driver::operation::Loan;
 use crate::error::{Effect, Error};
 use crate::runtime::calls::{self, CallState};
 use crate::runtime::clock::uptime;
@@ -66,7 +70,7 @@ pub(crate) enum TakeOutcome {
     /// The client has taken this entry, or replaced it by a content with this hash.
     Won(FoundVersion, Option<ContentHash>),
     /// The callback declined this entry, so the client did not take it.
-    Declined(FoundVersion),
+    Declined(FoundVersion, Loan),
 }
 
 /// The rights that a write needs.
@@ -165,7 +169,7 @@ impl Entries {
         let is_sealed = self.policy_seals()?
             || match known.get(&space) {
                 Some(is_sealed) => is_sealed,
-                None => Box::pin(self.is_sealed()).await? || known.get_or_set(space, false),
+                None => Box::pin(self.look_up_sealed(space)).await?,
             };
         if is_sealed {
             Err(Error::Sealed {
@@ -174,6 +178,19 @@ impl Entries {
         } else {
             Ok(())
         }
+    }
+
+    /// Reads whether the space of these keys is sealed. Concurrent calls share one read.
+    async fn look_up_sealed(&self, space: SpaceName) -> Result<bool, Error> {
+        let known = &self.shared.sealed;
+        let marker = key::id(&self.name, &self.seal_marker(), 1);
+        let turn = self.shared.turn_for(marker, self.timeout).await?;
+        let is_sealed = match known.get(&space) {
+            Some(is_sealed) => is_sealed,
+            None => self.is_sealed().await? || known.get_or_set(space, false),
+        };
+        turn.finish();
+        Ok(is_sealed)
     }
 
     /// Checks that the client may sign a write to this space now.
@@ -270,7 +287,10 @@ impl Entries {
             Outcome::Swapped(found, hash) | Outcome::Claimed(found, hash) => {
                 Ok(TakeOutcome::Won(found, Some(hash)))
             }
-            Outcome::Declined(found) => Ok(TakeOutcome::Declined(found)),
+            Outcome::Declined(found) => {
+                let loan = self.shared.loan(found.id.clone());
+                Ok(TakeOutcome::Declined(found, loan))
+            }
             other => unexpected(&other),
         }
     }
@@ -459,6 +479,7 @@ impl Entries {
             partial,
             mut changed,
             end,
+            ..
         } = match self.run(op).await? {
             Outcome::Listed(part) => part,
             other => unexpected(&other),
@@ -472,21 +493,10 @@ impl Entries {
         let reads =
             stream::iter(changed).map(|id| async move { self.find_entry(&id, arity).await });
         let current: Vec<_> = reads.buffered(READS_AT_ONCE).try_collect().await?;
-        let position = |version: &FoundVersion| {
-            let rank = version
-                .attributes
-                .as_ref()
-                .and_then(|attributes| attributes.rank);
-            rank::position(&version.id, rank)
-        };
-        let belongs_here = |version: &FoundVersion| {
-            let is_in_part =
-                after < Some(position(version)) && end.is_none_or(|end| position(version) <= end);
-            is_in_part && version.is_selected_by(&template)
-        };
+        let belongs_here = |version: &FoundVersion| is_in_part(version, &template, after, end);
         found.extend(current.into_iter().flatten().filter(belongs_here));
         if found.len() > confirmed {
-            found.sort_by_cached_key(position);
+            found.sort_by_cached_key(position_of);
         }
         Ok((found, end))
     }
@@ -617,6 +627,27 @@ impl Entries {
         }
         self.shared.result_of(ended)
     }
+}
+
+/// Returns whether a version belongs to the part of a listing between these cursors.
+fn is_in_part(
+    version: &FoundVersion,
+    template: &Template,
+    after: Option<Digest>,
+    end: Option<Digest>,
+) -> bool {
+    let position = position_of(version);
+    after < Some(position)
+        && end.is_none_or(|end| position <= end)
+        && version.is_selected_by(template)
+}
+
+fn position_of(version: &FoundVersion) -> Digest {
+    let attributes = version.attributes.as_ref();
+    rank::position(
+        &version.id,
+        attributes.and_then(|attributes| attributes.rank),
+    )
 }
 
 /// Returns the temporary tuple that the client later swaps for a large tuple. Only the writer may

@@ -107,7 +107,7 @@ pub enum Error {
     /// The call did not finish in time: nothing matched, the replicas had not decided yet, earlier
     /// steps had used most of the time, or the client had reached a quota or another limit. In the
     /// last case, [`ReplicaAnswers::refused`] names the limit.
-    #[error("timed out after {after:?}; in the last step, {answers}; {effect}")]
+    #[error("timed out after {after:?}{}; {effect}", answers.explain_timeout())]
     Timeout {
         after: Duration,
         answers: ReplicaAnswers,
@@ -613,6 +613,27 @@ pub struct ReplicaAnswers {
     /// The names of the replicas that temporarily refuse the operation, grouped by reason, such as
     /// an exceeded quota.
     pub refused: BTreeMap<String, Vec<String>>,
+    pub(crate) stage: Stage,
+}
+
+/// What a call was doing when it timed out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// The call waited for a slot of the client's window.
+    Queued,
+    /// A quorum had answered, and the call waited for a tuple.
+    Unmatched,
+    Other,
+}
+
+impl ReplicaAnswers {
+    fn explain_timeout(&self) -> String {
+        match self.stage {
+            Stage::Queued => ": the client's window of requests was full with earlier calls".into(),
+            Stage::Unmatched => ": no matching tuple was available".into(),
+            Stage::Other => format!("; in the last step, {self}"),
+        }
+    }
 }
 
 /// A replica that did not answer.
@@ -783,6 +804,7 @@ mod tests {
             link,
         };
         let answers = ReplicaAnswers {
+            stage: Stage::Other,
             needed: 3,
             answered: vec!["node0".into(), "node3".into()],
             silent: vec![

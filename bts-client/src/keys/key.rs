@@ -291,24 +291,29 @@ impl Key {
     }
 
     /// Changes the key atomically, in a compare-and-swap loop. `change` runs once for each attempt,
-    /// and returns the new content, if any, and the result.
+    /// and returns the new content, if any, and the result. The changes of this client take turns.
     pub(super) async fn update<R>(
         &self,
         mut change: impl FnMut(&KeyVersion) -> Result<(Option<NewTuple>, R), Error>,
     ) -> Result<R, Error> {
         calls::run(async {
+            let entries = &self.0.entries;
+            let turn = entries.shared.turn_for(self.0.id(0), entries.timeout);
+            let turn = turn.await.map_err(|error| self.0.after_competing(error))?;
             let place = Place::last();
-            loop {
+            let result = loop {
                 let current = self.0.version_to_replace(place).await?;
                 let (new, result) = change(&current)?;
                 let Some(new) = new else {
-                    return Ok(result);
+                    break result;
                 };
                 if self.0.write(&current, new).await? {
-                    return Ok(result);
+                    break result;
                 }
                 self.0.on_lost();
-            }
+            };
+            turn.finish();
+            Ok(result)
         })
         .await
     }

@@ -170,8 +170,9 @@ async fn upload_with_retry(
         let began = uptime();
         let uploaded = try_upload_all(space, entries.lease_ttl, sources).await;
         drop(turn);
-        let left = |timeout| CallState::current().left_of(timeout);
-        let left = entries.timeout.duration().map_or(Duration::MAX, left);
+        let connections = &entries.shared.connections;
+        let left = connections.left_of(entries.timeout, &CallState::current());
+        let left = left.unwrap_or(Duration::MAX);
         let may_retry = waited < CAPACITY_WAIT && left > 3 * CAPACITY_BACKOFF;
         let error = match uploaded {
             Err(error @ Error::NoCapacityForFile(_)) if may_retry => error,

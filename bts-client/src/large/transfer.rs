@@ -32,7 +32,7 @@ use crate::client::Shared;
 use crate::client::transfers::Progress;
 use crate::driver::operation::TimeoutInfo;
 use crate::entries::Entries;
-use crate::error::{Effect, Error};
+use crate::error::{Effect, Error, Stage};
 use crate::runtime::calls::{self, CallState};
 use crate::runtime::clock::{Clock, uptime};
 use crate::runtime::host;
@@ -169,6 +169,7 @@ fn check_timeout(
         after,
         is_quorum_missing: answered.len() < shared.cluster().configuration().size().quorum(),
         answered,
+        stage: Stage::Other,
     };
     Err(shared.timeout_error(overdue, Effect::None))
 }

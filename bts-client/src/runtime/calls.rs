@@ -44,7 +44,10 @@ pub(crate) fn run<T>(
 /// Restarts the timeout of the current call, because the call has finished one part of a transfer,
 /// a listing or a batch.
 pub(crate) fn note_progress() {
-    lock(&CallState::current().0).since = uptime();
+    let call = CallState::current();
+    let mut state = lock(&call.0);
+    state.since = uptime();
+    state.queued_before = state.queued;
 }
 
 /// Returns a function that records progress once every `count` items, so that a few items do not
@@ -76,6 +79,10 @@ pub(crate) struct CallState(Arc<Mutex<State>>);
 struct State {
     /// The uptime from which the timeout counts.
     since: Duration,
+    /// How long the call has waited in local queues while earlier calls finished.
+    queued: Duration,
+    /// The part of `queued` that came before `since`.
+    queued_before: Duration,
     /// Number of writes that have taken effect, or may still do so.
     writes: usize,
 }
@@ -84,7 +91,12 @@ impl CallState {
     /// Begins a call that is independent of the current one.
     pub(crate) fn begin() -> Self {
         let since = uptime();
-        Self(Arc::new(Mutex::new(State { since, writes: 0 })))
+        Self(Arc::new(Mutex::new(State {
+            since,
+            queued: Duration::ZERO,
+            queued_before: Duration::ZERO,
+            writes: 0,
+        })))
     }
 
     /// Returns the state of the current call, or else begins a call.
@@ -108,6 +120,31 @@ impl CallState {
         timeout.saturating_sub(used)
     }
 
+    /// Like [`left_of`](Self::left_of), for a timeout that excludes the time in local queues.
+    pub(crate) fn left_except_queued(&self, timeout: Duration) -> Duration {
+        let state = lock(&self.0);
+        let used = uptime().saturating_sub(state.since + state.queued - state.queued_before);
+        timeout.saturating_sub(used)
+    }
+
+    pub(crate) fn queued(&self) -> Duration {
+        lock(&self.0).queued
+    }
+
+    /// Adds time in a local queue. The waits of concurrent steps overlap, so the sum is limited to
+    /// the time that has passed.
+    pub(crate) fn add_queued(&self, waited: Duration) {
+        let mut state = lock(&self.0);
+        let at_most = state.queued_before + uptime().saturating_sub(state.since);
+        state.queued = (state.queued + waited).min(at_most).max(state.queued);
+    }
+
+    /// Notes that this work, which serves a queue of calls, has finished a call. The other calls have
+    /// been queued all the time.
+    pub(crate) fn note_served(&self) {
+        self.add_queued(Duration::MAX / 2);
+    }
+
     /// Counts a write before it is sent, so that the write also counts if its step is dropped.
     pub(crate) fn count_write(&self) {
         lock(&self.0).writes += 1;
@@ -124,5 +161,38 @@ impl CallState {
             0 => Effect::None,
             _ => Effect::Possible,
         }
+    }
+}
+
+/// A call that waits for background work. The call inherits the work's time in local queues, at the
+/// latest when this value is dropped.
+#[derive(Debug)]
+pub(crate) struct Dependent {
+    pub(crate) call: CallState,
+    work: CallState,
+    inherited: Duration,
+}
+
+impl Dependent {
+    pub(crate) fn of(work: &CallState) -> Self {
+        Self {
+            call: CallState::current(),
+            work: work.clone(),
+            inherited: work.queued(),
+        }
+    }
+
+    pub(crate) fn inherit(&mut self) {
+        let queued = self.work.queued();
+        let added = queued - std::mem::replace(&mut self.inherited, queued);
+        if !self.call.is(&self.work) {
+            self.call.add_queued(added);
+        }
+    }
+}
+
+impl Drop for Dependent {
+    fn drop(&mut self) {
+        self.inherit();
     }
 }

@@ -96,8 +96,9 @@ impl SealingKey {
         update_keyring(entries, &key.keyring).await?;
         key.keyring.check_member()?;
         entries.shared.sealed.set(entries.name.keys(), true);
-        let timeout = entries.timeout.duration().unwrap_or(Duration::MAX);
-        let marker_time = MARKER_TIMEOUT.min(CallState::current().left_of(timeout) / 2);
+        let connections = &entries.shared.connections;
+        let left = connections.left_of(entries.timeout, &CallState::current());
+        let marker_time = MARKER_TIMEOUT.min(left.unwrap_or(Duration::MAX) / 2);
         if key.keyring.slots() != known
             && let Err(error) = CallState::begin()
                 .scope(key.mark(Timeout::Total(marker_time)))

@@ -4,6 +4,7 @@ use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
+use bts_core::limits::RESERVED_AT_ONCE_MAX;
 use bts_core::message::FoundVersion;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt};
@@ -23,8 +24,10 @@ use crate::tuple::{ToTupleError, Tuple, to_tuple};
 /// Number of tuples that `out_all` writes concurrently. Concurrent writes share signatures and disk
 /// syncs.
 const CONCURRENT_WRITES: usize = 128;
-/// Number of tuples that `take_up_to` takes concurrently.
+/// Number of tuples that `take_up_to` takes concurrently, at first and after a large tuple.
 const CONCURRENT_TAKES: usize = 16;
+/// The same while all tuples have been small, so that each reservation is full.
+const CONCURRENT_SMALL_TAKES: usize = 2 * RESERVED_AT_ONCE_MAX;
 
 impl<M: Mode> Space<M> {
     /// Writes many tuples, much faster than sequential writes. Returns the ids in the order of the
@@ -153,7 +156,12 @@ impl<M: Mode> Space<M> {
         let mut size = 0;
         let mut error = None;
         loop {
-            while wanted > 0 && taking.len() < CONCURRENT_TAKES {
+            let concurrent = if size == 0 && taken.len() >= CONCURRENT_TAKES {
+                CONCURRENT_SMALL_TAKES
+            } else {
+                CONCURRENT_TAKES
+            };
+            while wanted > 0 && taking.len() < concurrent {
                 taking.push(self.take_one::<Q>(query.template(), false));
                 wanted -= 1;
             }
@@ -260,8 +268,8 @@ impl<M: Mode> Space<M> {
     }
 
     /// Counts the tuples that [`rd_all`](Self::rd_all) would return, and also the matches that this
-    /// client cannot convert or decode. The call takes time proportional to the count, because the
-    /// client checks each tuple. Faulty replicas can therefore neither invent tuples nor hide
+    /// client cannot convert or decode. The call takes time proportional to the count, but not to the
+    /// size of the tuples, because the client checks the id of each tuple. Faulty replicas can therefore neither invent tuples nor hide
     /// tuples that are present throughout the call.
     ///
     /// # Errors
@@ -273,15 +281,8 @@ impl<M: Mode> Space<M> {
     /// Dropping the future has no effect.
     pub async fn count<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         calls::run(async {
-            let mut all = pin!(
-                self.entries
-                    .list_including_partial(self.encode_template(&query.template())?)
-            );
-            let mut count = 0;
-            while all.try_next().await?.is_some() {
-                count += 1;
-            }
-            Ok(count)
+            let template = self.encode_template(&query.template())?;
+            self.entries.count_listed(template).await
         })
         .await
     }

@@ -6,6 +6,7 @@
 //! large, and could overflow the stack.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bts_core::content::NewTuple;
 use bts_core::ids::{PublicKey, VersionId};
@@ -20,6 +21,7 @@ use crate::large::reference::{self, Reference, has_foreign_reference, is_referen
 use crate::large::source::{Bytes, FileKey, Source};
 use crate::large::transfer::Reader;
 use crate::large::{self, Defect, Upload, next_field_to_move};
+use crate::runtime::calls::CallState;
 #[cfg(feature = "seal")]
 use crate::seal::keyring::Keyring;
 #[cfg(feature = "seal")]
@@ -90,7 +92,11 @@ impl<M: Mode> Space<M> {
         let name = format!("the matching tuples in {}", self.name());
         let connections = &self.entries.shared.connections;
         let after_pause = connections.left_after_pause(self.entries.timeout);
-        if began.elapsed() < after || !after_pause.is_zero() {
+        let queued = match self.entries.timeout {
+            Timeout::Total(_) => Duration::ZERO,
+            _ => CallState::current().queued(),
+        };
+        if began.elapsed().saturating_sub(queued) < after || !after_pause.is_zero() {
             Ok(())
         } else {
             Err(Error::Contended { name, after })

@@ -118,7 +118,7 @@ impl<M: Mode> Space<M> {
         calls::run(async {
             let mut attempts = self.attempts(query.template(), wait, check_type::<Q>);
             let decline = |_| TakeCallback::Check(Box::new(|_| false));
-            while let TakeOutcome::Declined(old) = attempts.next(decline).await? {
+            while let TakeOutcome::Declined(old, _loan) = attempts.next(decline).await? {
                 let tuple = read_tuple::<Q>(&old.tuple, old.author())?;
                 let new = match calls::outside(|| with(tuple)) {
                     Ok(new) => self.entries.options.apply(to_tuple(&new)?),
@@ -150,7 +150,7 @@ impl<M: Mode> Space<M> {
             let taken = match attempts.next(callback).await? {
                 TakeOutcome::Absent => return Ok(None),
                 TakeOutcome::Won(found, _) => Some(Taken::new(self.clone(), found, None)),
-                TakeOutcome::Declined(found) => Box::pin(self.take_version(found)).await?,
+                TakeOutcome::Declined(found, _loan) => Box::pin(self.take_version(found)).await?,
             };
             if taken.is_some() {
                 return Ok(taken);
@@ -191,7 +191,7 @@ impl<M: Mode> Space<M> {
             match attempts.next(callback).await? {
                 TakeOutcome::Absent => return Ok(None),
                 TakeOutcome::Won(old, _) => return Ok(Some(old)),
-                TakeOutcome::Declined(old) => {
+                TakeOutcome::Declined(old, _loan) => {
                     if Box::pin(self.swap_version(&old, replace(&old)?)).await? {
                         return Ok(Some(old));
                     }
@@ -271,16 +271,21 @@ impl<M: Mode> Attempts<'_, M> {
         let with = callback(failure.clone());
         let outcome = space.entries.take(stored, self.search.wait, with).await;
         let checked = failure.check();
-        let found = match outcome? {
-            TakeOutcome::Declined(found) => found,
+        let (found, loan) = match outcome? {
+            TakeOutcome::Declined(found, loan) => (found, loan),
             done => return Ok(done),
         };
+        // The next take of this client may be able to use a tuple of another type.
+        let loan = checked.is_ok().then_some(loan);
         match checked {
             Ok(()) | Err(Error::BadValue { .. } | Error::WrongType { .. }) => {}
             Err(error) => return Err(error),
         }
         let decoded = Box::pin(space.decode_any(found, &self.search)).await?;
-        Ok(decoded.map_or(TakeOutcome::Absent, TakeOutcome::Declined))
+        Ok(decoded.map_or(TakeOutcome::Absent, |found| {
+            let loan = loan.unwrap_or_else(|| space.entries.shared.loan(found.id.clone()));
+            TakeOutcome::Declined(found, loan)
+        }))
     }
 
     /// Fails if earlier attempts have used up the timeout.

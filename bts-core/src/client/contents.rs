@@ -76,6 +76,10 @@ impl UnverifiedContent {
         rank::position(id, Attributes::rank_of(self.attributes.as_ref()))
     }
 
+    pub(super) fn is_ranked(&self) -> bool {
+        Attributes::rank_of(self.attributes.as_ref()).is_some()
+    }
+
     pub(super) fn has_proof(&self) -> bool {
         self.proof.is_some()
     }

@@ -3,19 +3,21 @@
 //! The client retransmits its requests until they are answered or no longer needed. Operations send
 //! requests through the methods in `step.rs`.
 
-mod blocked_takes;
 mod candidates;
 mod contents;
+mod demands;
 mod op;
 mod operations;
 mod optimizations;
 mod reconfigure;
 mod replies;
 mod requests;
+mod scheduling;
 mod step;
 mod take_numbers;
 mod taken_versions;
 mod timer;
+mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,7 +26,7 @@ use ed25519_dalek::SigningKey;
 
 use crate::configuration::Configuration;
 use crate::ids::{ReplicaId, ReplicaSet, RequestId, Session, VersionId};
-use crate::message::{ClientRequest, Refused, Reply, ReplyBody};
+use crate::message::{ClientRequest, Refused, Reply};
 use crate::time::{Span, Time};
 use crate::verified::VerifiedRoots;
 
@@ -36,8 +38,10 @@ pub use op::{
 use operations::{Cancelled, Operation};
 use replies::temporary_refusal;
 use requests::OperationId;
+use scheduling::Queued;
 use step::{Shared, Step};
 use timer::Wake;
+use window::Queue;
 
 /// Identifies an operation from its invocation until its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -54,6 +58,9 @@ pub enum Input {
     Cancel(Handle),
     /// The application has consumed this many further events of a watch.
     Consumed(Handle, usize),
+    /// The application has finished with the version of an [`Outcome::Declined`]. Until then, or
+    /// until a timeout, the other takes of this client skip the version.
+    Release(VersionId),
     /// The connection to a replica is up.
     Connected(ReplicaId),
     /// The connection to a replica is down.
@@ -78,6 +85,8 @@ pub struct Outputs {
     /// The events of watches. Flow control pauses a watch if too many of its events are not yet
     /// acknowledged by [`Input::Consumed`].
     pub watched: Vec<(Handle, WatchEvent)>,
+    /// For how long operations have waited in a local queue while earlier operations finished.
+    pub queued: Vec<(Handle, Span)>,
     /// Faults of replicas, to be logged.
     pub faults: Vec<(ReplicaId, String)>,
 }
@@ -88,8 +97,8 @@ pub struct Options {
     pub configuration: Arc<Configuration>,
     pub key: SigningKey,
     pub session: Session,
-    /// Maximum number of versions that a read requests from each replica. Prefetching chooses its
-    /// own number.
+    /// Maximum number of versions that a read requests from each replica. A demand may request
+    /// more.
     pub candidates: u8,
     /// Minimum retransmission timeout for unanswered requests. The timeout doubles with each
     /// retransmission, up to a limit.
@@ -106,11 +115,10 @@ pub struct Options {
 pub struct Client {
     shared: Shared,
     running: BTreeMap<OperationId, Running>,
+    queued: BTreeMap<OperationId, Queued>,
     handles: BTreeMap<Handle, OperationId>,
     /// The times at which operations are to be woken.
     timers: BTreeSet<(Time, OperationId)>,
-    /// Number of operations that have begun.
-    begun: u64,
     /// The replicas of the current configuration that have accepted the client.
     accepted_by: ReplicaSet,
     /// Whether a correct replica of an earlier configuration has accepted the client.
@@ -126,6 +134,8 @@ struct Running {
     operation: Box<dyn Operation>,
     /// `None` for an operation in the background.
     handle: Option<Handle>,
+    /// Whether the operation bypasses the window.
+    is_urgent: bool,
     /// The replicas that have replied, each with the reason if its last reply was a temporary
     /// refusal.
     answered: BTreeMap<ReplicaId, Option<Refused>>,
@@ -141,9 +151,9 @@ impl Client {
         Self {
             shared: Shared::new(options),
             running: BTreeMap::new(),
+            queued: BTreeMap::new(),
             handles: BTreeMap::new(),
             timers: BTreeSet::new(),
-            begun: 0,
             accepted_by: ReplicaSet::default(),
             was_admitted: false,
             is_excluded: false,
@@ -159,11 +169,13 @@ impl Client {
     /// Handles an input without signing. After several inputs, [`Client::sign`] signs all their
     /// messages with one signature.
     pub fn accept(&mut self, now: Time, input: Input, out: &mut Outputs) {
+        self.shared.taken_versions.expire_loans(now);
         match input {
             Input::Invoke(handle, op) => self.on_invoke(now, handle, op, out),
-            Input::Background(op) => self.begin(now, None, op, out),
+            Input::Background(op) => self.submit(now, None, op, out),
             Input::Cancel(handle) => self.on_cancel(now, handle, out),
             Input::Consumed(handle, events) => self.on_consumed(now, handle, events, out),
+            Input::Release(id) => self.shared.taken_versions.end_loan(&id),
             Input::Connected(replica) => self.on_connected(now, replica, out),
             Input::Disconnected(replica) => self.shared.rtt.on_disconnected(replica),
             Input::Reply(from, reply) => self.on_reply(now, from, reply, out),
@@ -171,7 +183,7 @@ impl Client {
             Input::Tick => {}
         }
         self.fire_timers(now, out);
-        self.wake_unblocked(now, out);
+        self.run_ready(now, out);
     }
 
     /// Returns whether messages or operations wait for [`Client::sign`].
@@ -187,54 +199,67 @@ impl Client {
 
     /// Signs the waiting messages. The caller then sends everything in `out`.
     pub fn sign(&mut self, now: Time, out: &mut Outputs) {
-        // Terminates: if the version that a signed take request names is removed, the operation
-        // chooses another one, and each iteration leaves fewer candidates.
+        // Terminates, because an operation waits for the end of a further batch only if another
+        // operation has made progress.
         loop {
-            let signed = self.shared.sign_waiting();
-            if signed.is_empty() {
-                break;
+            while self.shared.batcher.has_unsigned() {
+                for (op_id, signed) in self.shared.sign_waiting() {
+                    self.step(now, op_id, out, |operation, step| {
+                        operation.on_signed(step, signed);
+                        None
+                    });
+                }
+                self.run_ready(now, out);
             }
-            for (op_id, signed) in signed {
-                self.step(now, op_id, out, |operation, step| {
-                    operation.on_signed(step, signed);
+            for op_id in std::mem::take(&mut self.shared.after_batch) {
+                self.step(now, op_id, out, |operation, _| {
+                    operation.on_batch_end();
                     None
                 });
             }
-            self.wake_unblocked(now, out);
-        }
-        for op_id in std::mem::take(&mut self.shared.after_batch) {
-            self.step(now, op_id, out, |operation, _| {
-                operation.on_batch_end();
-                None
-            });
+            self.run_ready(now, out);
+            if !self.has_unsigned() {
+                break;
+            }
         }
         self.shared.on_sent(now);
     }
 
     /// Returns the time of the next [`Input::Tick`] that the client needs, and the reason.
     pub fn deadline(&self) -> Option<(Time, &'static str)> {
-        let (time, op_id) = self.timers.first()?;
-        let wake = self.running.get(op_id).and_then(|running| running.wake);
-        let reason = if wake.is_some_and(|wake| wake <= *time) {
-            "an operation continues"
-        } else {
-            "a request is repeated"
-        };
-        Some((*time, reason))
+        let of_operation = self.timers.first().map(|(time, op_id)| {
+            let wake = self.running.get(op_id).and_then(|running| running.wake);
+            if wake.is_some_and(|wake| wake <= *time) {
+                (*time, "an operation continues")
+            } else {
+                (*time, "a request is repeated")
+            }
+        });
+        let of_window = self.shared.window.deadline();
+        let of_window = of_window.map(|time| (time, "a slot of the window times out"));
+        of_operation.into_iter().chain(of_window).min()
     }
 
     /// Returns the replicas that have replied to this operation, each with the reason if it refuses
     /// the operation temporarily.
     pub fn answered(&self, handle: Handle) -> BTreeMap<ReplicaId, Option<Refused>> {
-        let op_id = self.handles.get(&handle);
-        let running = op_id.and_then(|op_id| self.running.get(op_id));
-        running.map_or_else(BTreeMap::new, |running| running.answered.clone())
+        let Some(op_id) = self.handles.get(&handle).copied() else {
+            return BTreeMap::new();
+        };
+        let demand = self.shared.demands.of(op_id);
+        let demand = demand.filter(|demand| demand.is_queued(op_id));
+        let supplies = demand.into_iter().flat_map(|demand| demand.supplies());
+        let all = std::iter::once(op_id).chain(supplies);
+        let all = all.filter_map(|op_id| self.running.get(&op_id));
+        all.flat_map(|running| running.answered.clone()).collect()
     }
 
-    /// Returns the operation to which an open request belongs, unless it runs in the background.
+    /// Returns the operation to which an open request belongs, unless it runs in the background. The
+    /// read of a demand belongs to its oldest take.
     pub fn handle_of(&self, request: RequestId) -> Option<Handle> {
         let op_id = self.shared.requests.operation_of(request)?;
-        self.running.get(&op_id)?.handle
+        let handle_of = |op_id| self.running.get(&op_id)?.handle;
+        handle_of(op_id).or_else(|| handle_of(self.shared.demands.of(op_id)?.first_take()?))
     }
 
     /// Returns whether the session may have sent a take request. If so, replicas may keep decisions
@@ -243,11 +268,15 @@ impl Client {
         self.shared.takes.any_allocated()
     }
 
-    /// Returns whether no operation runs in the background.
+    /// Returns whether no operation with an effect runs in the background.
     pub fn is_idle(&self) -> bool {
-        self.running
-            .values()
-            .all(|running| running.handle.is_some())
+        let is_supply = |op_id: OperationId| {
+            let demand = self.shared.demands.of(op_id);
+            demand.is_some_and(|demand| demand.supplies().any(|supply| supply == op_id))
+        };
+        let mut running = self.running.iter();
+        running.all(|(op_id, running)| running.handle.is_some() || is_supply(*op_id))
+            && self.queued.values().all(|queued| queued.handle.is_some())
     }
 
     fn on_invoke(&mut self, now: Time, handle: Handle, op: Op, out: &mut Outputs) {
@@ -255,20 +284,22 @@ impl Client {
             !self.handles.contains_key(&handle),
             "{handle:?} names an operation that has not ended"
         );
-        self.begin(now, Some(handle), op, out);
-        if let Some(op_id) = self.handles.get(&handle).copied() {
-            self.step(now, op_id, out, |_, _| None);
-        }
+        self.submit(now, Some(handle), op, out);
     }
 
     fn on_cancel(&mut self, now: Time, handle: Handle, out: &mut Outputs) {
         let Some(op_id) = self.handles.remove(&handle) else {
             return;
         };
+        if self.queued.remove(&op_id).is_some() {
+            self.shared.window.forget(op_id);
+            return out.done.push((handle, Outcome::Cancelled));
+        }
         let mut outcome = None;
         self.step(now, op_id, out, |operation, step| {
             match operation.cancel(step) {
                 Cancelled::Ended(end) => {
+                    step.shared.window.forget(op_id);
                     outcome = Some(end.clone());
                     Some(end)
                 }
@@ -307,26 +338,13 @@ impl Client {
     }
 
     fn on_reply(&mut self, now: Time, from: ReplicaId, reply: Reply, out: &mut Outputs) {
-        let (read, blocked) = (reply.request, &mut self.shared.blocked_takes);
-        let offered = match &reply.body {
-            ReplyBody::NewMatch(offer) if blocked.note_offer(from, read, offer) => {
-                Some(offer.id.clone())
-            }
-            _ => None,
-        };
-        self.pass_on_reply(now, from, reply, out);
-        if let Some(id) = offered {
-            self.share_offers(now, read, &id, out);
-        }
-    }
-
-    fn pass_on_reply(&mut self, now: Time, from: ReplicaId, reply: Reply, out: &mut Outputs) {
         let Some((op_id, asked)) = self.shared.requests.on_answer(from, &reply) else {
             return;
         };
         if let Some(asked) = asked {
             self.shared.rtt.on_answer(from, asked, now);
         }
+        let was_stalled = self.is_waiting_in(op_id, Queue::Stalled);
         if let Some(running) = self.running.get_mut(&op_id) {
             running
                 .answered
@@ -335,84 +353,14 @@ impl Client {
         self.step(now, op_id, out, |operation, step| {
             operation.on_reply(step, from, reply)
         });
-    }
-
-    /// Passes the offers of a version to an idle `in` that has the same template as this read,
-    /// unless an operation has already chosen the version.
-    fn share_offers(&mut self, now: Time, read: RequestId, id: &VersionId, out: &mut Outputs) {
-        if self.shared.taken_versions.is_used(id) {
-            return;
-        }
-        let quorum = self.shared.options.configuration.size().quorum();
-        let blocked = &self.shared.blocked_takes;
-        let is_idle = |op_id: &_| {
-            self.running
-                .get(op_id)
-                .is_some_and(|running| running.operation.is_choosing())
-        };
-        if let Some(offers) = blocked.complete_offers(id, quorum)
-            && let Some(op_id) = { blocked.like(read).find(is_idle) }
-        {
-            self.step(now, op_id, out, |operation, step| {
-                operation.on_offers(step, offers);
-                None
-            });
-        }
-    }
-
-    /// Retransmits the requests that are due, and wakes the operations whose timers have expired.
-    fn fire_timers(&mut self, now: Time, out: &mut Outputs) {
-        let due = self.timers.range(..=(now, OperationId(u64::MAX)));
-        let due: Vec<_> = due.map(|(_, op_id)| *op_id).collect();
-        for op_id in due {
-            let messages = self
-                .shared
-                .requests
-                .repeat(op_id, now, self.shared.timeout());
-            self.shared.post(messages, out);
+        if was_stalled && self.queue_of(op_id) != Queue::Stalled {
+            self.shared.window.dequeue(op_id);
             self.step(now, op_id, out, |_, _| None);
         }
     }
 
-    /// Wakes operations that waited while another operation of this client tried to take the same
-    /// version.
-    fn wake_unblocked(&mut self, now: Time, out: &mut Outputs) {
-        while let Some(op_id) = self.shared.taken_versions.next_unblocked() {
-            self.step(now, op_id, out, |_, _| None);
-        }
-    }
-
-    fn begin(&mut self, now: Time, handle: Option<Handle>, op: Op, out: &mut Outputs) {
-        if self.is_excluded {
-            let outcome = Outcome::Refused(Refused::Excluded);
-            return out.done.extend(handle.map(|handle| (handle, outcome)));
-        }
-        let op_id = OperationId(self.begun);
-        self.begun += 1;
-        let mut step = Step {
-            now,
-            op_id,
-            shared: &mut self.shared,
-            out,
-        };
-        match operations::begin(&mut step, op) {
-            Ok(operation) => {
-                let running = Running {
-                    operation,
-                    handle,
-                    answered: BTreeMap::new(),
-                    wake: None,
-                    timer: None,
-                };
-                self.running.insert(op_id, running);
-                self.handles.extend(handle.map(|handle| (handle, op_id)));
-                self.set_timer(op_id);
-            }
-            Err(why) => {
-                let outcome = Outcome::Malformed(why.to_string());
-                out.done.extend(handle.map(|handle| (handle, outcome)));
-            }
-        }
+    fn is_waiting_in(&self, op_id: OperationId, queue: Queue) -> bool {
+        self.shared.window.is_queued(op_id) && self.queue_of(op_id) == queue
     }
 
     /// Calls `act` on an operation, and then [`Operation::advance`] unless `act` has returned an
@@ -431,6 +379,7 @@ impl Client {
         let mut step = Step {
             now,
             op_id,
+            handle: running.handle,
             shared: &mut self.shared,
             out,
         };
@@ -442,38 +391,28 @@ impl Client {
             out.watched.extend(events.map(|event| (handle, event)));
         }
         match outcome {
-            None => self.set_timer(op_id),
-            Some(outcome) => self.end(op_id, outcome, out),
-        }
-        for op in std::mem::take(&mut self.shared.background) {
-            self.begin(now, None, op, out);
+            Some(outcome) => self.end(now, op_id, outcome, out),
+            None => {
+                self.shared.release_if_answered(op_id, now);
+                self.set_timer(op_id);
+            }
         }
     }
 
-    fn end(&mut self, op_id: OperationId, outcome: Outcome, out: &mut Outputs) {
-        self.shared.requests.close_all(op_id);
+    fn end(&mut self, now: Time, op_id: OperationId, outcome: Outcome, out: &mut Outputs) {
+        self.shared.on_ended(op_id, now);
         let Some(running) = self.running.remove(&op_id) else {
             return;
         };
         if let Some(timer) = running.timer {
             self.timers.remove(&(timer, op_id));
         }
-        let waiting = running
-            .handle
-            .filter(|handle| self.handles.remove(handle).is_some());
-        out.done.extend(waiting.map(|handle| (handle, outcome)));
+        self.deliver(running.handle, outcome, out);
     }
 
-    fn set_timer(&mut self, op_id: OperationId) {
-        let repeat_at = self.shared.requests.repeat_at(op_id);
-        let Some(running) = self.running.get_mut(&op_id) else {
-            return;
-        };
-        if let Some(timer) = running.timer.take() {
-            self.timers.remove(&(timer, op_id));
-        }
-        running.timer = running.wake.into_iter().chain(repeat_at).min();
-        self.timers
-            .extend(running.timer.map(|timer| (timer, op_id)));
+    /// Passes an outcome to the caller, unless the caller has cancelled the operation.
+    fn deliver(&mut self, handle: Option<Handle>, outcome: Outcome, out: &mut Outputs) {
+        let waiting = handle.filter(|handle| self.handles.remove(handle).is_some());
+        out.done.extend(waiting.map(|handle| (handle, outcome)));
     }
 }

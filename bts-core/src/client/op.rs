@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::codec;
 use crate::content::{Attributes, Content, NewTuple};
 use crate::hash::Digest;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, SpaceName, VersionId};
@@ -12,6 +13,9 @@ use crate::template::Template;
 use crate::time::Span;
 use crate::tuple::Field;
 
+/// The bytes of a write besides its tuple.
+const WRITE_OVERHEAD_BYTES: usize = 256;
+
 /// Returns the replacement of a tuple, or `None` to leave the tuple in the space.
 pub type Replace = Box<dyn FnMut(&FoundVersion) -> Option<NewTuple> + Send>;
 
@@ -19,8 +23,8 @@ pub type Replace = Box<dyn FnMut(&FoundVersion) -> Option<NewTuple> + Send>;
 /// possibly several times.
 ///
 /// If the callback declines the tuple, the operation takes nothing and ends with
-/// [`Outcome::Declined`]. If the declined tuple was removed meanwhile, and no equal tuple is
-/// present, the operation looks for another match instead.
+/// [`Outcome::Declined`]. If the declined tuple was removed meanwhile, the operation looks for
+/// another match instead.
 pub enum TakeCallback {
     /// Returns whether the caller can use the tuple.
     Check(Box<dyn FnMut(&FoundVersion) -> bool + Send>),
@@ -90,6 +94,12 @@ pub enum Op {
         space: SpaceName,
         template: Template,
         /// Where the previous part ended, or `None` for the first part.
+        after: Option<Digest>,
+    },
+    /// Like `List`, but returns only ids, in [`ListedPart::ids`] and [`ListedPart::changed`].
+    ListIds {
+        space: SpaceName,
+        template: Template,
         after: Option<Digest>,
     },
     /// Counts the matching tuples that the client may read. The result is not a snapshot.
@@ -191,6 +201,7 @@ impl Op {
             | Self::Reserve(Wanted { wait, .. }) => *wait,
             Self::Watch { .. } | Self::Turn { .. } => true,
             Self::List { .. }
+            | Self::ListIds { .. }
             | Self::Count { .. }
             | Self::Out { .. }
             | Self::OutDraft { .. }
@@ -215,7 +226,7 @@ impl Op {
                 (TakeCallback::Swap(_), false) => "swapp",
             },
             Self::Reserve(_) => "reserve",
-            Self::List { .. } => "list",
+            Self::List { .. } | Self::ListIds { .. } => "list",
             Self::Count { .. } => "count",
             Self::Get { .. } => "get",
             Self::Turn { .. } => "turn",
@@ -226,12 +237,38 @@ impl Op {
         })
     }
 
+    /// Returns whether the operation bypasses the window. Leases, claims and heartbeats are renewed
+    /// by swaps whose replacements expire.
+    pub(super) fn is_urgent(&self) -> bool {
+        match self {
+            Self::CompareAndSwap {
+                replacement: Some(new),
+                ..
+            } => new.attributes.iter().any(|new| new.expiry.is_some()),
+            other => matches!(other, Self::Inspect | Self::Settle),
+        }
+    }
+
+    /// Returns about how many bytes the operation writes, as far as they are known in advance.
+    pub(super) fn written_bytes(&self) -> usize {
+        let new = match self {
+            Self::Out { new, .. } => Some(new),
+            Self::OutDraft { draft, .. } => Some(&draft.unfinished),
+            Self::CompareAndSwap { replacement, .. } => replacement.as_ref(),
+            _ => None,
+        };
+        new.map_or(0, |new| {
+            codec::encoded_len(&new.tuple) + WRITE_OVERHEAD_BYTES
+        })
+    }
+
     pub(super) fn template(&self) -> Option<&Template> {
         match self {
             Self::Read { template, .. }
             | Self::Take { template, .. }
             | Self::Reserve(Wanted { template, .. })
             | Self::List { template, .. }
+            | Self::ListIds { template, .. }
             | Self::Count { template, .. }
             | Self::Turn { template, .. }
             | Self::Watch { template, .. } => Some(template),
@@ -259,8 +296,8 @@ pub enum Outcome {
     Swapped(FoundVersion, ContentHash),
     /// Like `Swapped`, for a swap whose replacement is a claim.
     Claimed(FoundVersion, ContentHash),
-    /// The tuple that the [`TakeCallback`] declined, or an equal tuple. The tuple was present at
-    /// some instant during the operation.
+    /// The tuple that the [`TakeCallback`] declined. The tuple was present at some instant during
+    /// the operation. The caller should [release](super::Input::Release) it.
     Declined(FoundVersion),
     /// Nothing matched at some instant during the operation. For a compare-and-swap: the version is
     /// removed.
@@ -319,6 +356,8 @@ pub struct ListedPart {
     /// (R-4.2f). These versions were not taken, but a read may still miss them if their `out` has
     /// not ended.
     pub partial: Vec<FoundVersion>,
+    /// For [`Op::ListIds`], the entries that were present. The other two lists are then empty.
+    pub ids: Vec<VersionId>,
     /// The other listed entries, whose versions were taken or swapped before the client could
     /// confirm them. A complete listing reads each of them by its id.
     pub changed: Vec<VersionId>,

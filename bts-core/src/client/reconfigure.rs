@@ -25,10 +25,16 @@ impl Client {
         self.is_excluded |= self.was_admitted && !next.policy().admits(&self.shared.me.key);
         let is_light = next.genesis() == self.shared.options.configuration.genesis();
         self.shared.reconfigure(next);
+        if self.is_excluded {
+            for (op_id, queued) in std::mem::take(&mut self.queued) {
+                self.shared.window.forget(op_id);
+                self.deliver(queued.handle, Outcome::Refused(Refused::Excluded), out);
+            }
+        }
         let all: Vec<_> = self.running.keys().copied().collect();
         for op_id in all {
             if self.is_excluded {
-                self.end(op_id, Outcome::Refused(Refused::Excluded), out);
+                self.end(now, op_id, Outcome::Refused(Refused::Excluded), out);
                 continue;
             }
             self.running

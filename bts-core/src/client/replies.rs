@@ -16,6 +16,10 @@ pub(super) struct Answer {
     pub(super) may_change: bool,
     /// The absence check that began with the answer, if nothing matches.
     pub(super) empty: Option<AbsenceCheckId>,
+    /// Whether the replica listed as many unreserved versions as the client requested.
+    pub(super) is_full: bool,
+    /// The number of offers since the answer, each of which uses one credit.
+    pub(super) offers: u32,
 }
 
 /// The newest answer of each replica.

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::replies::temporary_refusal;
 use super::timer::Backoff;
 use crate::ids::{ReplicaId, ReplicaSet, RequestId};
 use crate::message::{ClientBody, Reply};
@@ -35,6 +36,8 @@ pub(super) struct Asked {
     pub(super) at: Time,
     /// Whether the replica may have had to sync its write-ahead log before it could answer.
     pub(super) may_sync: bool,
+    /// The time within which a quorum usually answered when the request was sent.
+    pub(super) timeout: Span,
 }
 
 #[derive(Debug)]
@@ -42,6 +45,8 @@ struct OpenRequest {
     /// The replicas that were asked, each with the body that it gets.
     bodies: BTreeMap<ReplicaId, Arc<ClientBody>>,
     answered: ReplicaSet,
+    /// The replicas that have refused the request temporarily since it was last sent.
+    postponed: ReplicaSet,
     /// Whether the request is a waiter or a watch. A replica drops waiters and watches when the
     /// connection ends, so the client resends the request on the next connection, even if it was
     /// answered.
@@ -50,6 +55,8 @@ struct OpenRequest {
     /// measurement. Otherwise a replica that always answers after the timer has fired would never
     /// be measured.
     sent_at: Time,
+    /// See [`Asked::timeout`].
+    timeout: Span,
     /// Replicas whose RTT is not measured, because they were asked later, or again.
     asked_later: ReplicaSet,
     /// When to retransmit the request.
@@ -78,6 +85,8 @@ impl Requests {
         let open = OpenRequest {
             bodies,
             answered: ReplicaSet::default(),
+            postponed: ReplicaSet::default(),
+            timeout: Span::default(),
             stays_registered,
             sent_at: now,
             asked_later: ReplicaSet::default(),
@@ -103,6 +112,7 @@ impl Requests {
             open.repeat = repeat_after(open.interval, now);
         }
         open.answered.remove(replica);
+        open.postponed.remove(replica);
         Some((replica, request, body))
     }
 
@@ -151,9 +161,10 @@ impl Requests {
     }
 
     /// Starts the RTT measurement of a new request, which has waited in a batch until now.
-    pub(super) fn on_sent(&mut self, request: RequestId, now: Time) {
+    pub(super) fn on_sent(&mut self, request: RequestId, now: Time, timeout: Span) {
         if let Some(open) = self.get_mut(request) {
             open.sent_at = now;
+            open.timeout = timeout;
         }
     }
 
@@ -182,8 +193,24 @@ impl Requests {
         let may_sync = open.bodies.get(&replica)?.mutates();
         let is_first = reply.body.is_answer() && open.answered.insert(replica);
         let is_measured = is_first && !open.asked_later.contains(replica);
-        let sent_at = is_measured.then_some(open.sent_at);
-        Some((operation, sent_at.map(|at| Asked { at, may_sync })))
+        if temporary_refusal(&reply.body).is_some() {
+            open.postponed.insert(replica);
+        }
+        let asked = Asked {
+            at: open.sent_at,
+            may_sync,
+            timeout: open.timeout,
+        };
+        Some((operation, is_measured.then_some(asked)))
+    }
+
+    /// Returns the replicas that owe an operation a reply.
+    pub(super) fn awaited_by(&self, operation: OperationId) -> ReplicaSet {
+        let awaited = self.of(operation).flat_map(|(_, open)| {
+            let asked = open.bodies.keys().copied();
+            asked.filter(|to| !open.answered.contains(*to) && !open.postponed.contains(*to))
+        });
+        awaited.collect()
     }
 
     /// Returns how many of the replicas that were asked have not answered, or 0 if the request is
@@ -246,6 +273,7 @@ impl Requests {
             if open.is_complete() || !open.repeat.fires(now, open.interval.max(timeout)) {
                 continue;
             }
+            open.postponed = ReplicaSet::default();
             let unanswered = |replica| !open.answered.contains(replica);
             repeated.extend(messages(*request, &open.bodies, unanswered));
         }

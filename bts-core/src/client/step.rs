@@ -10,15 +10,16 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use super::blocked_takes::BlockedTakes;
+use super::demands::{Demands, Role};
 use super::op::Op;
 use super::optimizations::batcher::{self, Batcher};
-use super::optimizations::prefetch::Prefetch;
 use super::optimizations::rtt::RttEstimates;
+use super::optimizations::spread::Spreads;
 use super::requests::{Addressed, OperationId, Requests};
 use super::take_numbers::TakeNumbers;
 use super::taken_versions::TakenVersions;
-use super::{Options, Outputs};
+use super::window::{Queue, Window};
+use super::{Handle, Options, Outputs};
 use crate::codec;
 use crate::configuration::Configuration;
 use crate::content::{EntryPayload, NewTuple, TakeRequest};
@@ -34,6 +35,8 @@ use crate::verified::Verifier;
 /// A request is not retransmitted while a link of this speed, about 250 kbit/s, would still be
 /// sending it.
 const SLOWEST_LINK_BYTES_PER_MS: u64 = 32;
+/// Minimum time for which a caller has a declined version to itself.
+const LOAN_MIN: Span = Span::from_millis(1_000);
 
 /// The state that all operations of a client share.
 #[derive(Debug)]
@@ -48,8 +51,9 @@ pub(super) struct Shared {
     /// When a replica last connected, and all open requests were resent to it.
     pub(super) connected_at: Time,
     pub(super) taken_versions: TakenVersions,
-    pub(super) blocked_takes: BlockedTakes,
-    pub(super) prefetch: Prefetch,
+    pub(super) demands: Demands,
+    pub(super) spreads: Spreads,
+    pub(super) window: Window,
     /// Operations to begin in the background.
     pub(super) background: Vec<Op>,
     pub(super) batcher: Batcher,
@@ -57,6 +61,7 @@ pub(super) struct Shared {
     pub(super) after_batch: BTreeSet<OperationId>,
     /// The counter of the next entry.
     next_seq: Seq,
+    next_operation: OperationId,
 }
 
 impl Shared {
@@ -72,14 +77,16 @@ impl Shared {
             next_seq: options.configuration.generation().first_seq(),
             signer,
             verifier: Verifier::sharing(Arc::clone(&options.configuration), options.roots.clone()),
+            rtt: RttEstimates::new(options.configuration.size().quorum()),
             options,
             requests: Requests::default(),
             takes: TakeNumbers::default(),
-            rtt: RttEstimates::default(),
             connected_at: Time::ZERO,
             taken_versions: TakenVersions::default(),
-            blocked_takes: BlockedTakes::default(),
-            prefetch: Prefetch::default(),
+            demands: Demands::default(),
+            spreads: Spreads::default(),
+            window: Window::default(),
+            next_operation: OperationId(0),
             background: Vec::new(),
             batcher: Batcher::default(),
             after_batch: BTreeSet::new(),
@@ -98,17 +105,63 @@ impl Shared {
         self.next_seq = self.next_seq.max(old.next_seq);
         (self.background, self.batcher) = (old.background, old.batcher);
         self.requests = Requests::after(&old.requests);
+        self.next_operation = old.next_operation;
+        self.window = old.window;
+        self.demands = old.demands;
+        self.demands.restart();
+    }
+
+    /// Returns the id that the next operation gets. Later operations have greater ids.
+    pub(super) fn next_operation_id(&self) -> OperationId {
+        self.next_operation
+    }
+
+    pub(super) fn new_operation_id(&mut self) -> OperationId {
+        let id = self.next_operation;
+        self.next_operation.0 += 1;
+        id
+    }
+
+    /// Returns the id and the role of a supply that a demand needs.
+    pub(super) fn next_supply(&mut self, now: Time) -> Option<(OperationId, Role)> {
+        let timeout = self.timeout();
+        let role = self
+            .demands
+            .review(self.next_operation, self.window.size(), now, timeout)?;
+        Some((self.new_operation_id(), role))
+    }
+
+    /// Frees the slot of an operation that has nothing to send, and to which at most `f` replicas
+    /// owe a reply.
+    pub(super) fn release_if_answered(&mut self, op_id: OperationId, now: Time) {
+        let size = self.options.configuration.size();
+        let is_busy = self.after_batch.contains(&op_id)
+            || self.batcher.is_signing(op_id)
+            || self.requests.awaited_by(op_id).len() > size.faults();
+        if !is_busy {
+            self.window.on_answered(op_id, now, self.rtt.min_rtt());
+        }
+    }
+
+    pub(super) fn on_ended(&mut self, op_id: OperationId, now: Time) {
+        self.requests.close_all(op_id);
+        self.demands.leave(op_id, now);
+        self.window.dequeue(op_id);
+        self.window.on_answered(op_id, now, self.rtt.min_rtt());
+    }
+
+    pub(super) fn has_quorum(&self) -> bool {
+        self.rtt.connected().len() >= self.options.configuration.size().quorum()
     }
 
     /// Returns how long a request waits in the replicas' queues until a quorum has answered.
     pub(super) fn queueing(&self) -> Span {
-        let quorum = self.options.configuration.size().quorum();
-        self.rtt.queueing(quorum)
+        self.rtt.queueing()
     }
 
     /// Returns the time within which a quorum usually answers.
     pub(super) fn timeout(&self) -> Span {
-        self.rtt.timeout(self.options.configuration.size().quorum())
+        self.rtt.timeout()
     }
 
     /// Notes that the driver sends the current batch now.
@@ -117,7 +170,7 @@ impl Shared {
             return;
         }
         for request in self.batcher.take_new_requests() {
-            self.requests.on_sent(request, now);
+            self.requests.on_sent(request, now, self.rtt.timeout());
         }
         let is_batching = batcher::delay(self.queueing()).is_some();
         let quorum = self.options.configuration.size().quorum();
@@ -171,6 +224,7 @@ impl Shared {
 pub(super) struct Step<'a> {
     pub(super) now: Time,
     pub(super) op_id: OperationId,
+    pub(super) handle: Option<Handle>,
     pub(super) shared: &'a mut Shared,
     pub(super) out: &'a mut Outputs,
 }
@@ -180,6 +234,32 @@ impl Step<'_> {
     /// signed messages.
     pub(super) fn wait_for_batch(&mut self) {
         self.shared.after_batch.insert(self.op_id);
+    }
+
+    /// Lets the batch wait for other operations as if this operation had added a message.
+    pub(super) fn join_batch(&mut self) {
+        self.shared.batcher.add(self.op_id, self.now);
+    }
+
+    /// Returns whether the operation may send a further request now. If not, resumes the operation
+    /// when it has a slot of the window.
+    pub(super) fn acquire_slot(&mut self) -> bool {
+        let window = &mut self.shared.window;
+        window.has_slot(self.op_id) || window.enter(self.op_id, Queue::Resumed, 0, self.now)
+    }
+
+    /// Tells the caller that the operation has waited in a local queue for this time.
+    pub(super) fn report_queued(&mut self, waited: Span) {
+        let handle = self.handle.filter(|_| waited > Span::default());
+        self.out
+            .queued
+            .extend(handle.map(|handle| (handle, waited)));
+    }
+
+    /// Keeps the other takes of this client from a version that the caller may take by itself.
+    pub(super) fn lend(&mut self, id: &VersionId) {
+        let until = self.now + LOAN_MIN.max(self.timeout().times(4));
+        self.shared.taken_versions.lend(id, until);
     }
 
     pub(super) fn size(&self) -> ClusterSize {
@@ -218,8 +298,9 @@ impl Step<'_> {
         bodies: impl IntoIterator<Item = (ReplicaId, Arc<ClientBody>)>,
     ) {
         let bodies: BTreeMap<_, _> = bodies.into_iter().collect();
-        let bytes = bodies.values().next().map_or(0, codec::encoded_len) * bodies.len();
-        let upload = Span::from_millis(bytes as u64 / SLOWEST_LINK_BYTES_PER_MS);
+        let bytes = bodies.values().next().map_or(0, codec::encoded_len);
+        self.shared.window.on_request(self.op_id, bytes, self.now);
+        let upload = Span::from_millis((bytes * bodies.len()) as u64 / SLOWEST_LINK_BYTES_PER_MS);
         let interval = self.shared.options.resend.max(self.timeout()).max(upload);
         let requests = &mut self.shared.requests;
         let messages = requests.open(self.op_id, request, bodies, interval, self.now);
@@ -343,6 +424,8 @@ impl Step<'_> {
     }
 
     fn queue_for_signing(&mut self, kind: Kind, payload: Vec<u8>) {
+        let window = &mut self.shared.window;
+        window.on_request(self.op_id, payload.len(), self.now);
         self.shared
             .batcher
             .add_unsigned(self.op_id, self.now, kind, payload);

@@ -83,7 +83,8 @@ pub enum ClientBody {
     /// Tells a replica that a version that it reported has been removed. The replica asks its peers
     /// for the decision. There is no reply.
     RemovalHint { id: VersionId },
-    /// Ends a blocked `rd` or `in`, or a watch. There is no reply.
+    /// Ends a blocked `rd` or `in`, or a watch. An `in` gives up its reserved tuples. There is no
+    /// reply.
     Cancel {
         /// The request that began the operation.
         waiter: RequestId,
@@ -108,6 +109,39 @@ pub enum ClientBody {
     Count(CountRequest),
     /// Requests one page of the spaces whose names follow `after`. The replica replies `Spaces`.
     Spaces { after: Option<SpaceName> },
+    /// Like `List`, but the page has only the contents that have a rank. Needs
+    /// [`LIST_IDS_VERSION`] of the protocol.
+    ListIds {
+        space: SpaceName,
+        template: Template,
+        after: Option<Digest>,
+    },
+}
+
+/// The first version of the protocol that has [`ClientBody::ListIds`].
+pub const LIST_IDS_VERSION: u16 = 26;
+
+impl ClientRequest {
+    /// Returns the equivalent request for a replica with this version of the protocol, or `None` if
+    /// the replica understands this request.
+    pub fn downgraded_to(&self, version: u16) -> Option<Self> {
+        let ClientBody::ListIds {
+            space,
+            template,
+            after,
+        } = &self.body
+        else {
+            return None;
+        };
+        (version < LIST_IDS_VERSION).then(|| Self {
+            body: ClientBody::List {
+                space: space.clone(),
+                template: template.clone(),
+                after: *after,
+            },
+            ..*self
+        })
+    }
 }
 
 /// The request of round 1 of a read.
@@ -222,7 +256,7 @@ pub enum ReplyBody {
         /// come last. Omitting them could make the client return `None` wrongly.
         candidates: Vec<Candidate>,
         /// The absence check that began with this reply. A replica begins an absence check if
-        /// nothing matches an `Rdp` or `Inp`, unless the client key is at its memory limit.
+        /// nothing matches an `Rdp` or `Inp`.
         check: Option<AbsenceCheckId>,
     },
     /// The reply to round 2.

@@ -50,6 +50,7 @@ impl ClientBody {
         "watch",
         "count",
         "spaces",
+        "list_ids",
     ];
 
     fn properties(&self) -> (&'static str, RequestEffect) {
@@ -71,6 +72,7 @@ impl ClientBody {
             Self::Watch(_) => ("watch", Registers),
             Self::Count(_) => ("count", Transient),
             Self::Spaces { .. } => ("spaces", Transient),
+            Self::ListIds { .. } => ("list_ids", Transient),
         }
     }
 
@@ -123,7 +125,8 @@ impl ReplyBody {
         (leaves, built_by)
     }
 
-    pub(crate) fn is_answer(&self) -> bool {
+    /// Returns whether the client repeats its request until it gets a reply like this one.
+    pub fn is_answer(&self) -> bool {
         self.properties().3
     }
 }

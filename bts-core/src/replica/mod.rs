@@ -437,12 +437,17 @@ impl Replica {
                 template,
                 after,
             } => {
-                let arrived = ctx.kernel.last_lsn();
+                let page = PageRequest::new(ctx, space, template, after);
+                self.readers.on_list(ctx, from, request, page);
+            }
+            ClientBody::ListIds {
+                space,
+                template,
+                after,
+            } => {
                 let page = PageRequest {
-                    space,
-                    template,
-                    after,
-                    arrived,
+                    omits_contents: true,
+                    ..PageRequest::new(ctx, space, template, after)
                 };
                 self.readers.on_list(ctx, from, request, page);
             }
@@ -516,7 +521,7 @@ impl Replica {
     }
 
     fn on_sessions_timer(&mut self) {
-        self.readers.drop_abandoned_reservations();
+        self.readers.reservations.drop_abandoned();
         collector::drop_last_watermarks(&mut self.ctx);
     }
 
@@ -791,6 +796,7 @@ impl Replica {
         self.ctx.count(counters::DECIDED);
         self.repair.publish(&mut self.ctx, decided);
         self.readers
+            .reservations
             .on_taken(id, decided.take().client, self.ctx.now);
         self.instances.note_decision_time(&self.ctx, decided);
         if current != *id {

@@ -161,11 +161,11 @@ fn none_after_a_declined_tuple_needs_new_answers() {
     confirm_empty(&mut harness, &asked);
     harness.assert_pending();
     let (request, read) = harness.read_request();
-    assert_eq!((request, read.mode), (search, ReadMode::Inp));
+    assert_eq!(read.mode, ReadMode::Inp);
     for replica in [0, 1, 3] {
         harness.pass_ms(1);
         assert!(round_2(&mut harness).is_empty(), "too few new replies");
-        harness.reply(replica, search, empty(2));
+        harness.reply(replica, request, empty(2));
     }
     harness.pass_ms(5);
     let asked = round_2(&mut harness);

@@ -3,20 +3,20 @@
 
 use std::collections::BTreeSet;
 
-use bts_core::client::{Handle, Input, Outcome};
-use bts_core::ids::{ReplicaId, RequestId, TakeNumber};
+use bts_core::client::{Handle, Input, Outcome, TakeCallback};
+use bts_core::ids::{ReplicaId, TakeNumber};
 use bts_core::message::{Reply, ReplyBody};
 
 use crate::harness::{Entry, Harness, any, tuple};
-use crate::reports::{empty, found, found_entry, in_full, removed};
-use crate::steps::{out, read};
+use crate::reports::{empty, found, found_entry, in_full};
+use crate::steps::{out, read, take};
 
 fn write(harness: &mut Harness, number: u64) {
     harness.input_in_batch(Input::Invoke(Handle(1000 + number), out(tuple(number))));
 }
 
 /// Begins a take that has chosen one of these entries, but has not signed its take request yet.
-fn choosing(harness: &mut Harness, entries: &[Entry]) -> (Handle, RequestId) {
+fn choosing(harness: &mut Harness, entries: &[Entry]) -> Handle {
     let take = harness.take(false, None);
     let (request, _) = harness.read_request();
     for from in (0..3).map(ReplicaId) {
@@ -24,7 +24,7 @@ fn choosing(harness: &mut Harness, entries: &[Entry]) -> (Handle, RequestId) {
         harness.input_in_batch(Input::Reply(from, Reply { request, body }));
     }
     assert!(harness.client.has_unsigned());
-    (take, request)
+    take
 }
 
 #[test]
@@ -56,31 +56,13 @@ fn batch_omits_operations_cancelled_before_signing() {
     assert!(harness.sent().is_empty());
 
     let entry = harness.entry(1);
-    let (take, _) = choosing(&mut harness, &[entry]);
+    let take = choosing(&mut harness, &[entry]);
     harness.input_in_batch(Input::Cancel(take));
     assert_eq!(harness.outcome(), Outcome::Cancelled);
     harness.sign();
     assert_eq!(harness.takes().len(), 0);
     harness.rdp();
     assert_eq!(harness.settled_below(), TakeNumber(1), "number 0 is used");
-}
-
-/// The chosen entry is removed before the take request is signed. So the client takes the other
-/// one.
-#[test]
-fn batch_omits_takes_of_entries_removed_before_signing() {
-    for taken in 0..2 {
-        let mut harness = Harness::of_four();
-        let entries = [harness.entry(1), harness.entry(2)];
-        let (_, request) = choosing(&mut harness, &entries);
-        for from in [0, 3].map(ReplicaId) {
-            let body = removed(&entries[taken]);
-            harness.input_in_batch(Input::Reply(from, Reply { request, body }));
-        }
-        harness.sign();
-        let (_, take, _) = harness.take_request();
-        assert_eq!(take.id, entries[1 - taken].id);
-    }
 }
 
 /// Lets all replicas acknowledge the written tuples after this time.
@@ -164,8 +146,8 @@ fn batch_delay_ignores_time_spent_in_the_client() {
 #[test]
 fn batch_is_not_delayed_for_blocked_operations() {
     let mut harness = Harness::of_four();
-    for _ in 0..5 {
-        harness.take(true, None);
+    for number in 0..5 {
+        harness.invoke(take(tuple(number).into(), true, TakeCallback::any()));
         let (request, _) = harness.read_request();
         harness.replies(0..3, request, &empty(1));
     }

@@ -438,3 +438,22 @@ fn list_fails_when_f_plus_1_replicas_refuse_it() {
     }
     assert_eq!(harness.outcome(), Outcome::Refused(refused));
 }
+
+#[test]
+fn list_r46a_ids_need_a_quorum_but_no_contents() {
+    let mut harness = Harness::of_four();
+    harness.invoke(Op::ListIds {
+        after: None,
+        space: space(),
+        template: any(),
+    });
+    let asked = harness.sent_where(|body| matches!(body, ClientBody::ListIds { .. }));
+    let [present, invented] = [1, 2].map(|seq| harness.entry(seq));
+    let mut lie = vec![by_hash(&present), by_hash(&invented)];
+    lie.sort_by_key(|candidate| position(&candidate.id, None));
+    last_pages(&mut harness, &asked[3..], lie);
+    last_pages(&mut harness, &asked[..3], vec![by_hash(&present)]);
+    harness.pass_ms(25);
+    assert_matches!(harness.outcome(), Outcome::Listed(part) if part.ids == [present.id]);
+    assert_eq!(harness.fetches(), []);
+}

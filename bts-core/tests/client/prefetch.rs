@@ -6,8 +6,8 @@ use bts_core::client::TakeCallback;
 use bts_core::ids::RequestId;
 use bts_core::message::{ClientBody, ReadMode, ReplyBody};
 
-use crate::harness::{Entry, Harness, tuple};
-use crate::reports::{contested, empty, forbidden, found, found_entry, in_full, removed};
+use crate::harness::{Entry, Harness, payload_of, tuple};
+use crate::reports::{contested, empty, forbidden, found, in_full, removed};
 use crate::steps::{swap_for, take};
 
 #[test]
@@ -85,71 +85,64 @@ fn take_r43c_removed_candidate_does_not_prove_absence() {
 }
 
 #[test]
-fn take_r43c_taken_entry_is_not_prefetched() {
+fn take_r43c_loop_waits_for_no_read_and_prefetches_more_and_more() {
     let mut harness = Harness::of_four();
-    let entry = first_take(&mut harness);
-    let (request, prefetch) = second_take(&mut harness);
-    harness.replies(0..4, prefetch, &found_entry(&entry));
-    win(&mut harness, request);
-    harness.take(false, None);
-    harness.read_request();
+    let mut held = entries(&harness, 200);
+    inp(&mut harness, &mut held);
+    let mut counts = Vec::new();
+    for _ in 0..100 {
+        let (requested, has_waited) = inp(&mut harness, &mut held);
+        assert!(!has_waited);
+        counts.extend(requested);
+    }
+    assert!(counts.len() <= 12 && counts[0] < counts[5], "{counts:?}");
+}
+
+/// The take is still undecided when the demand stops prefetching.
+#[test]
+fn take_r43c_prefetch_ends_while_a_take_is_slow() {
+    let mut harness = Harness::of_four();
+    let mut held = entries(&harness, 200);
+    inp(&mut harness, &mut held);
+    for _ in 0..3 {
+        harness.take(false, None);
+    }
+    harness.pass_ms(5_000);
+    harness.sent();
+    harness.pass_ms(5_000);
+    assert_eq!(harness.reads(), []);
 }
 
 #[test]
 fn take_r43c_contested_entry_is_not_prefetched() {
-    let mut harness = Harness::of_four();
-    first_take(&mut harness);
-    let third = harness.entry(3);
-    let (request, prefetch) = second_take(&mut harness);
-    harness.replies(0..4, prefetch, &found(vec![contested(&third)]));
+    let (mut harness, request) = Harness::searching();
+    let listed = vec![in_full(&harness.entry(1)), contested(&harness.entry(2))];
+    harness.replies(0..4, request, &found(listed));
+    let (request, _, _) = harness.take_request();
     win(&mut harness, request);
     harness.take(false, None);
     harness.read_request();
 }
 
-/// After successful takes of prefetched entries, the client asks for twice as many the next time.
-/// While it has enough, it does not ask.
+/// A hand-off, or the swap of one tuple again and again, has no further match.
 #[test]
-fn take_r43c_number_of_prefetched_entries_doubles() {
-    let (mut harness, _) = looping();
-    for (reported, asked_for) in [
-        (4..=5, Some(2)),
-        (5..=8, Some(4)),
-        (0..=0, None),
-        (9..=20, Some(16)),
-    ] {
-        assert_eq!(take_prefetched(&mut harness, reported), asked_for);
+fn take_r43c_no_prefetch_without_further_matches() {
+    let mut harness = Harness::of_four();
+    for seq in 0..5 {
+        let mut held = vec![harness.entry(seq)];
+        assert_eq!(inp(&mut harness, &mut held).0.len(), 1);
     }
 }
 
-/// If the replicas have no further match, the client does not prefetch. This is so in a hand-off,
-/// or if it swaps one tuple again and again.
-#[test]
-fn take_r43c_no_prefetch_without_further_matches() {
-    let (mut harness, _) = looping();
-    // The replicas report only the entry that is being taken.
-    assert_eq!(take_prefetched(&mut harness, 3..=3), Some(2));
-    harness.take(false, None);
-    harness.answer_read(0..4, &harness.entry(7));
-    let (request, _, _) = harness.take_request();
-    assert!(harness.reads().is_empty());
-    harness.replies(0..4, request, &ReplyBody::Voted);
-}
-
-/// If another client has taken a prefetched entry, the client drops its candidates, and begins
-/// again with one at a time.
+/// The other versions of a read are probably stale too.
 #[test]
 fn take_r43c_lost_candidate_drops_the_others() {
-    let (mut harness, _) = looping();
-    take_prefetched(&mut harness, 4..=6);
+    let mut harness = Harness::of_four();
+    let mut held = entries(&harness, 3);
+    inp(&mut harness, &mut held);
     harness.take(false, None);
     let (request, take, _) = harness.take_request();
-    let lost = harness.entry(4);
-    assert_eq!(take.id, lost.id);
-    harness.replies(0..2, request, &removed(&lost));
-    harness.assert_pending();
-    harness.sent();
-    harness.take(false, None);
+    harness.replies(0..2, request, &ReplyBody::Removed { id: take.id });
     harness.read_request();
 }
 
@@ -194,27 +187,48 @@ fn take_r43_operation_continues_when_another_take_is_refused() {
     assert_eq!((take.id, take.replacement), (one.id, None));
 }
 
-/// Takes a prefetched entry. If the client also asks for further candidates, all replicas name
-/// these entries. Returns how many it asked for.
-fn take_prefetched(harness: &mut Harness, seqs: std::ops::RangeInclusive<u64>) -> Option<u8> {
+/// Runs an `inp` at replicas that hold these entries, and that answer its reads before they vote.
+/// Returns the number of versions that each read requested, and whether the take had to wait for one.
+fn inp(harness: &mut Harness, held: &mut Vec<Entry>) -> (Vec<u8>, bool) {
     harness.take(false, None);
-    let to_first = harness.sent().into_iter().filter(|sent| sent.to == 0);
-    let (mut take, mut prefetch) = (None, None);
-    for sent in to_first {
-        match sent.body {
-            ClientBody::Take(_) => take = Some(sent.request),
-            ClientBody::Read(read) => prefetch = Some((sent.request, read.candidates)),
-            other => panic!("a take request and perhaps a read, not {other:?}"),
+    let (mut counts, mut take, mut has_waited) = (Vec::new(), None, false);
+    while let sent = harness.sent()
+        && !sent.is_empty()
+    {
+        for sent in sent.into_iter().filter(|sent| sent.to == 0) {
+            match sent.body {
+                ClientBody::Take(message) => {
+                    held.retain(|entry| entry.id != payload_of(&message.take).id);
+                    take = Some(sent.request);
+                }
+                ClientBody::Read(read) => {
+                    counts.push(read.candidates);
+                    has_waited |= take.is_none();
+                    let listed = held.iter().take(read.candidates.into()).map(in_full);
+                    harness.replies(0..4, sent.request, &found(listed.collect()));
+                    // Each read begins at another position.
+                    let listed = held.len().min(read.candidates.into());
+                    held.rotate_left(listed);
+                }
+                other => panic!("{other:?}"),
+            }
         }
     }
-    let request = take.expect("a take request at once");
-    if let Some((prefetch, _)) = prefetch {
-        let entries: Vec<_> = seqs.map(|seq| harness.entry(seq)).collect();
-        let candidates = entries.iter().map(in_full).collect();
-        harness.replies(0..4, prefetch, &found(candidates));
-    }
-    win(harness, request);
-    prefetch.map(|(_, count)| count)
+    harness.replies(0..4, take.expect("a take request"), &ReplyBody::Voted);
+    harness.outcome();
+    (counts, has_waited)
+}
+
+fn entries(harness: &Harness, count: u64) -> Vec<Entry> {
+    (0..count).map(|seq| harness.entry(seq)).collect()
+}
+
+/// Lets the client take two of three entries in a row. Returns the third.
+fn take_twice(harness: &mut Harness) -> Entry {
+    let mut held = entries(harness, 3);
+    inp(harness, &mut held);
+    inp(harness, &mut held);
+    held.remove(0)
 }
 
 /// Creates a client that has taken two entries in a row. Returns the candidate for its next take.
@@ -222,40 +236,6 @@ fn looping() -> (Harness, Entry) {
     let mut harness = Harness::of_four();
     let next = take_twice(&mut harness);
     (harness, next)
-}
-
-/// Lets the client take two entries in a row. Returns the candidate for its next take.
-fn take_twice(harness: &mut Harness) -> Entry {
-    let (second, third) = (first_take(harness), harness.entry(3));
-    let (request, prefetch) = second_take(harness);
-    harness.replies(0..4, prefetch, &found_entry(&third));
-    harness.replies(0..4, request, &ReplyBody::Voted);
-    harness.assert_taken(&second);
-    harness.sent();
-    third
-}
-
-/// Takes an entry. Returns the other one that the replicas named.
-fn first_take(harness: &mut Harness) -> Entry {
-    let (request, _, other) = harness.take_one_of_two(0..4);
-    win(harness, request);
-    other
-}
-
-/// Begins to take the second entry. Returns the request numbers of the take request and of the
-/// prefetch.
-fn second_take(harness: &mut Harness) -> (RequestId, RequestId) {
-    harness.take(false, None);
-    let sent = harness.sent();
-    let is_read = |body: &ClientBody| matches!(body, ClientBody::Read(_));
-    let to_first: Vec<_> = sent.iter().filter(|sent| sent.to == 0).collect();
-    let is_take = |body: &ClientBody| matches!(body, ClientBody::Take(_));
-    match to_first.as_slice() {
-        [take, prefetch] if is_take(&take.body) && is_read(&prefetch.body) => {
-            (take.request, prefetch.request)
-        }
-        other => panic!("a take request and then a read, not {other:?}"),
-    }
 }
 
 /// Lets all replicas vote for a take request, and discards the outcome and the requests that

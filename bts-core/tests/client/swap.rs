@@ -21,12 +21,12 @@ fn swap_r43c_takes_its_own_replacement_next() {
     let (_, entry, request) = harness.take_until_sent(true, swap_for(tuple(2)));
     harness.replies(0..4, request, &ReplyBody::Voted);
     assert_matches!(harness.outcome(), Outcome::Swapped(..));
-    harness.take(true, None);
+    harness.take(true, swap_for(tuple(3)));
     let (request, take, sent) = harness.take_request();
     assert_eq!(take.id, entry.id.next());
     assert!(sent.iter().all(|take| take.content.is_none()));
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert_matches!(harness.outcome(), Outcome::Taken(found) if found.tuple == tuple(2));
+    assert_matches!(harness.outcome(), Outcome::Swapped(found, _) if found.tuple == tuple(2));
 }
 
 /// If not all replicas voted for the swap, others want the entry too. They get their turn.

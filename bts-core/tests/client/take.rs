@@ -46,10 +46,6 @@ fn take_is_lost_if_f_plus_1_replicas_say_so() {
     harness.reply(1, request, removed(&lost));
     harness.assert_pending();
     let sent = harness.sent();
-    let is_hint =
-        |body: &ClientBody| matches!(body, ClientBody::RemovalHint { id } if *id == lost.id);
-    let hints = sent.iter().filter(|sent| is_hint(&sent.body));
-    assert_eq!(hints.count(), 3, "the replicas that named the entry");
     let takes = sent.iter().filter_map(|sent| match &sent.body {
         ClientBody::Take(take) => Some(payload_of(&take.take)),
         _ => None,
@@ -267,6 +263,12 @@ fn take_sends_a_valid_content_although_one_was_forged() {
     let entry = harness.entry(1);
     harness.reply(3, search, found_entry(&harness.forged(&entry)));
     harness.replies(0..2, search, &found_entry(&entry));
-    let (_, _, takes) = harness.take_request();
-    assert!(takes.iter().any(|take| take.content.is_some()));
+    let (request, _, _) = harness.take_request();
+    harness.reply(2, request, not_held(&entry));
+    harness.pass_ms(50);
+    let mut contents = harness
+        .takes()
+        .into_iter()
+        .filter_map(|(.., take)| take.content);
+    assert!(contents.any(|content| content.0 == entry.content));
 }

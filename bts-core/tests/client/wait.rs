@@ -4,9 +4,9 @@ use std::assert_matches;
 
 use bts_core::client::{Input, Outcome};
 use bts_core::ids::{ReplicaId, RequestId};
-use bts_core::message::{Candidate, ReadMode, ReplyBody};
+use bts_core::message::{Candidate, ClientBody, ReadMode, ReplyBody};
 
-use crate::harness::{Harness, any, is_read};
+use crate::harness::{Harness, Sent, any, is_read};
 use crate::reports::{by_hash, contested, found, in_full, quota_full, removed};
 use crate::steps::read;
 
@@ -126,12 +126,12 @@ fn wait_r44_pushes_to_an_in_start_its_take() {
     push(&mut harness, 3, request, by_hash(&entry));
     assert!(harness.sent().is_empty());
     push(&mut harness, 1, request, by_hash(&entry));
-    let (take, _, sent) = harness.take_request();
-    assert!(sent[2].content.is_some(), "s2 does not report it");
-    assert!(sent[0].content.is_none());
-    harness.replies(0..4, take, &ReplyBody::Voted);
+    let sent = harness.sent();
+    assert_matches!(sent[0].body, ClientBody::Take(_));
+    let is_cancel = |sent: &&Sent| sent.body == ClientBody::Cancel { waiter: request };
+    assert_eq!(sent.iter().filter(is_cancel).count(), 4);
+    harness.replies(0..4, sent[0].request, &ReplyBody::Voted);
     harness.assert_taken(&entry);
-    assert_eq!(harness.cancels(), [request; 4]);
 }
 
 /// If all entries that the replicas named are removed, the client asks again. The replicas may hold
@@ -141,11 +141,10 @@ fn wait_request_is_repeated_if_all_candidates_are_removed() {
     let mut harness = Harness::of_four();
     harness.take(true, None);
     let entry = harness.entry(1);
-    let request = harness.answer_read(0..3, &entry);
+    harness.answer_read(0..3, &entry);
     let (take, _, _) = harness.take_request();
     harness.replies(1..3, take, &removed(&entry));
     harness.pass_ms(5);
     let again = harness.sent_where(|body| is_read(body, ReadMode::In));
     assert!(again.len() >= 3, "the read is repeated at once");
-    assert!(again.iter().all(|(_, again)| *again == request));
 }

@@ -268,6 +268,11 @@ impl Samples {
             template: self.template(),
             after: Some(Digest([3; 32])),
         };
+        let list_ids = ClientBody::ListIds {
+            space: self.id().space().clone(),
+            template: self.template(),
+            after: Some(Digest([3; 32])),
+        };
         let count = CountRequest {
             space: self.id().space().clone(),
             template: self.template(),
@@ -287,6 +292,7 @@ impl Samples {
             ("request.cancel", ClientBody::Cancel { waiter }),
             ("request.inspect", ClientBody::Inspect),
             ("request.list", list),
+            ("request.list-ids", list_ids),
             ("request.count", ClientBody::Count(count)),
             ("request.spaces", self.spaces_request()),
         ]

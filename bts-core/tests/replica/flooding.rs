@@ -172,14 +172,16 @@ fn flooding_long_templates_are_limited_by_their_bytes() {
     }
     assert!(registered * 60_000 <= 17 << 20, "{registered} of 60 kB");
     assert!(registered > 200 && refused > 0);
-    // Absence checks exceed the limit too, so the answer does not say that nothing matches.
-    assert_eq!(world.find(&client, long(1000), ReadMode::Rdp).1, None);
+    assert!(world.find(&client, long(1000), ReadMode::Rdp).1.is_some());
+    let is_refused =
+        |world: &mut World| is_limit(&world.ask(&client, 0, read(long(1000), ReadMode::Rd)));
+    assert!(is_refused(&mut world));
     let first = ClientId {
         session: Session(1000),
         ..client.at
     };
     world.step(0, Input::ClientDisconnected(first));
-    assert!(world.find(&client, long(1000), ReadMode::Rdp).1.is_some());
+    assert!(!is_refused(&mut world));
 }
 
 /// The limit also applies if a client registers short templates, and then repeats each request with
@@ -224,7 +226,7 @@ fn flooding_h3_shapes_of_waiters_without_credit_count() {
         refused.count()
     };
     register(&mut world, limit..2 * limit);
-    assert_eq!(refusals(&world), limit);
+    assert_eq!(world.report(&client, 0).waiters, limit as u64);
     world.replies.clear();
     for (number, request) in &requests {
         world.send_as(&client, 0, *request, read(shaped(*number), ReadMode::Rd));

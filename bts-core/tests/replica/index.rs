@@ -193,7 +193,8 @@ fn index_r42_build_continues_after_its_read_is_cancelled() {
 fn index_r42_client_with_too_many_shapes_is_delayed() {
     let (mut world, greedy) = with_20_tasks();
     let modest = world.client(2);
-    let limit = SHAPES_MAX as u64;
+    // One further shape gets the temporary index.
+    let limit = SHAPES_MAX as u64 + 1;
     for number in 0..=limit {
         let request = world.send(&greedy, 0, read(shaped(number), ReadMode::Rdp));
         while answered(&world, request).is_none() {
@@ -211,6 +212,23 @@ fn index_r42_client_with_too_many_shapes_is_delayed() {
     assert_eq!(answered(&world, next), None);
     world.pass_ms(200);
     assert_eq!(answered(&world, next), Some(0));
+}
+
+#[test]
+fn index_r73_further_shape_evicts_no_index_in_use() {
+    let (mut world, client) = with_20_tasks();
+    let kept = SHAPES_MAX as u64;
+    for number in 0..kept + 3 {
+        let request = world.send(&client, 0, read(shaped(number), ReadMode::Rdp));
+        world.pass_ms(500);
+        assert_eq!(answered(&world, request), Some(0));
+    }
+    for number in 0..kept {
+        let request = world.send(&client, 0, read(shaped(number), ReadMode::Rdp));
+        assert_eq!(answered(&world, request), Some(0), "shape {number} at once");
+    }
+    let request = world.send(&client, 0, read(any_pair(), ReadMode::Rdp));
+    assert!(answered(&world, request) > Some(0), "a scan finds a match");
 }
 
 /// clients can read even if the disk is full.
@@ -312,6 +330,10 @@ fn index_r42_deferred_listing_waits_for_its_index() {
     let (mut world, writer) = with_20_tasks();
     let client = world.client(2);
     let own = world.out(&client, 1, task(50), &[0]);
+    for number in 0..SHAPES_MAX as u64 {
+        world.send(&client, 0, read(shaped(number), ReadMode::Rdp));
+        build_index(&mut world);
+    }
     let page = list(any_pair(), None);
     world.send(&client, 0, page.clone());
     build_index(&mut world);
@@ -319,10 +341,8 @@ fn index_r42_deferred_listing_waits_for_its_index() {
     world.ask_vote(&client, 0, &swap);
     let listing = world.send(&client, 0, page);
     assert_eq!(answered(&world, listing), None, "it waits for the swap");
-    for number in 0..SHAPES_MAX as u64 {
-        world.send(&client, 0, read(shaped(number), ReadMode::Rdp));
-        build_index(&mut world);
-    }
+    world.send(&client, 0, read(shaped(SHAPES_MAX as u64), ReadMode::Rdp));
+    build_index(&mut world);
     world.receive_decision(&swap);
     assert_eq!(answered(&world, listing), None, "it waits for the index");
     let other = world.send(&writer, 0, read(any("task"), ReadMode::Rdp));

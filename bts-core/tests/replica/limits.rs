@@ -16,7 +16,7 @@ pub(crate) const ENTRY_BYTES: u64 = CONTENT_OVERHEAD_BYTES as u64 + 30;
 fn limited() -> (World, Client) {
     let mut world = World::with_limits(&[0], |limits| {
         limits.open_votes_per_client = 2;
-        limits.waiting_bytes_per_client = 2 * (WAITER_OVERHEAD_BYTES + 100);
+        limits.waiting_bytes_per_client = 3 * WAITER_OVERHEAD_BYTES;
         limits.stored_bytes_per_client = 5 * ENTRY_BYTES;
     });
     let client = world.client(1);
@@ -99,6 +99,22 @@ fn limits_excess_blocked_operations_are_refused() {
     }
     let answer = world.ask(&client, 0, read(any("task"), ReadMode::Rd));
     assert!(is_limit(&answer), "no empty reply: {answer:?}");
+}
+
+#[test]
+fn limits_r73_on_waiters_affect_only_reads_that_wait() {
+    let mut world = World::with_limits(&[0], |limits| {
+        limits.waiting_bytes_per_client = 100 * WAITER_OVERHEAD_BYTES;
+    });
+    let (client, sibling) = (world.client(1), world.session(1, 99));
+    world.out(&client, 1, task(1), &[0]);
+    let block = |world: &mut World, client| world.ask(client, 0, read(any("no"), ReadMode::Rd));
+    let refusal = (0..100).map(|_| block(&mut world, &client)).find(is_limit);
+    assert!(format!("{refusal:?}").contains("waiting_bytes_per_client"));
+    assert_eq!(world.find_tasks(&client, ReadMode::In).len(), 1);
+    assert!(!is_limit(&block(&mut world, &sibling)), "another session");
+    while !is_limit(&block(&mut world, &sibling)) {}
+    world.absence_check(&client, "no");
 }
 
 /// If a writer signs too many contents for one id, its `out` is refused. But replicas store what a

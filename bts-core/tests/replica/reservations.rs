@@ -85,9 +85,6 @@ fn reservation_b4_client_that_ignores_an_offer_comes_last() {
     world.send(&idle, 0, read(any("task"), ReadMode::In));
     world.out(&writer, 0, task(0), &[0]);
     world.pass(RESERVATION);
-    world.find_tasks(&idle, ReadMode::Inp);
-    let seen = world.find_tasks(&worker, ReadMode::Rdp);
-    assert!(!seen[0].status.is_reserved, "it had its turn");
     world.send(&worker, 0, read(any("task"), ReadMode::In));
     let before = world.pushes(&idle);
     world.out_tasks(&writer, 1..=10, &[0]);
@@ -140,4 +137,16 @@ fn reservation_r43d_waiter_is_told_if_its_last_offer_is_gone_before_it_leaves() 
     world.receive_decision(&writer.take(&gone, 1));
     world.pass(RESERVATION);
     assert_eq!(world.answer(0, &worker, waiter), Some(ReplyBody::NewEvents));
+}
+
+#[test]
+fn reservation_r44_offer_passes_on_when_its_in_is_cancelled() {
+    let (mut world, [writer, first, second]) = World::with_clients(&[0]);
+    let waiter = world.send(&first, 0, read(any("task"), ReadMode::In));
+    world.out(&writer, 1, task(1), &[0]);
+    world.send(&second, 0, read(any("task"), ReadMode::In));
+    assert_eq!((world.pushes(&first), world.pushes(&second)), (1, 0));
+    world.send(&first, 0, ClientBody::Cancel { waiter });
+    world.pass_ms(1);
+    assert_eq!(world.pushes(&second), 1);
 }

@@ -73,7 +73,7 @@ pub(crate) struct Driver<M, F> {
     clients: BTreeMap<ClientId, Connection>,
     peers: BTreeMap<ReplicaId, Connection>,
     /// Bytes of replies that were queued since the queue limits were checked.
-    unchecked_bytes: usize,
+    queue_check: replies::QueueCheck,
     observed: Observations,
     /// `None` only in tests.
     pub(crate) files: Option<Arc<Files>>,
@@ -115,7 +115,7 @@ where
             out,
             clients: BTreeMap::new(),
             peers: BTreeMap::new(),
-            unchecked_bytes: 0,
+            queue_check: replies::QueueCheck::default(),
             paused_ttls: RemainingTtls::default(),
             files: None,
             shared,

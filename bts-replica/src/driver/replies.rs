@@ -1,10 +1,12 @@
-//! Sends replies to clients, and disconnects slow consumers to bound the send queues.
+//! Sends replies to clients, and bounds the send queues by load shedding.
 //!
-//! Each connection has a bounded queue. There are also limits for the queues of one client key, and
-//! for all queues together. Above a limit, the driver finds the client key with the most queued
-//! bytes, and disconnects that key's session with the longest queue.
+//! There are limits for the queue of a connection, for the queues of one client key, and for all
+//! queues together. Above half of a limit, the driver drops long answers, which the client requests
+//! again. Only a client that does not read can then reach a limit with its other replies. The driver
+//! finds the client key with the most queued bytes, and disconnects that key's session with the
+//! longest queue.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bts_core::codec;
@@ -14,10 +16,8 @@ use bts_core::replica::Unreplayable;
 use bts_link::SendError;
 
 use super::Driver;
-use crate::event_log::EventKind;
 use crate::inbox::Sender;
 use crate::settings::ConnectionLimits;
-use crate::shared::Connection;
 use crate::state_machine::{Start, StateMachine};
 
 /// Approximate time to encode, encrypt and send 1 KiB of a reply. The driver charges this time to
@@ -27,6 +27,17 @@ const LONG_REPLY_BYTES: usize = 4 << 10;
 /// The driver checks the queue limits whenever it has queued this many bytes, so the queues can
 /// exceed the limits by about this amount.
 const CHECK_BYTES: usize = 4 << 20;
+/// The driver repeats the check after this time, before it drops a reply to a congested client key.
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The result of the latest check of the queue limits.
+#[derive(Debug, Default)]
+pub(super) struct QueueCheck {
+    at: Duration,
+    /// The client keys that get no long answers.
+    congested: BTreeSet<PublicKey>,
+    bytes_since: usize,
+}
 
 impl<M: StateMachine, F> Driver<M, F>
 where
@@ -39,6 +50,14 @@ where
         if let ReplyBody::Report(report) = &mut reply.body {
             self.complete_report(client, report);
         }
+        if self.is_congested(&client) && codec::encoded_len(&reply) >= LONG_REPLY_BYTES {
+            match &mut reply.body {
+                // The client fetches the content.
+                ReplyBody::NewMatch(candidate) => candidate.full = None,
+                body if body.is_answer() => return,
+                _ => {}
+            }
+        }
         let Some(connection) = self.clients.get(&client) else {
             return;
         };
@@ -49,7 +68,7 @@ where
             length = bytes.len() - before;
         };
         let sent = connection.writer.try_send_with(write);
-        self.unchecked_bytes += length;
+        self.queue_check.bytes_since += length;
         if length >= LONG_REPLY_BYTES {
             let time = SENDING_TIME_PER_KIB * u32::try_from(length >> 10).unwrap_or(u32::MAX);
             self.shared.inbox.charge(Sender::Client(client.key), time);
@@ -59,33 +78,53 @@ where
             Err(SendError::Full) => self.drop_slow_client(&client),
             Err(error) => tracing::error!("cannot send a reply to client {client}: {error}"),
         }
-        if self.unchecked_bytes >= CHECK_BYTES {
-            self.unchecked_bytes = 0;
-            self.enforce_queue_limits();
+        if self.queue_check.bytes_since >= CHECK_BYTES {
+            self.check_queues();
         }
     }
 
-    fn enforce_queue_limits(&mut self) {
-        let waiting = |connection: &Connection| connection.writer.queued_bytes();
-        let queues = self
-            .clients
-            .iter()
-            .map(|(client, to)| (*client, waiting(to)));
-        for slow in choose_slow(queues, &self.shared.settings.connections) {
+    /// Returns whether the queue of a client, or the queues of its key, are half full.
+    fn is_congested(&mut self, client: &ClientId) -> bool {
+        let check = &self.queue_check;
+        if check.congested.contains(&client.key) && (self.clock)() > check.at + CHECK_INTERVAL {
+            self.check_queues();
+        }
+        let limit = self
+            .shared
+            .settings
+            .connections
+            .send_queue_bytes_per_connection;
+        let connection = self.clients.get(client);
+        connection.is_some_and(|connection| connection.writer.queued_bytes() > limit / 2)
+            || self.queue_check.congested.contains(&client.key)
+    }
+
+    fn check_queues(&mut self) {
+        let queues = self.clients.iter();
+        let queues = queues.map(|(client, to)| (*client, to.writer.queued_bytes()));
+        let queues: Vec<_> = queues.collect();
+        let limits = &self.shared.settings.connections;
+        let halved = ConnectionLimits {
+            send_queue_bytes_per_client: limits.send_queue_bytes_per_client / 2,
+            send_queue_bytes_total: limits.send_queue_bytes_total / 2,
+            ..*limits
+        };
+        let congested = choose_slow(queues.iter().copied(), &halved).into_iter();
+        self.queue_check = QueueCheck {
+            at: (self.clock)(),
+            congested: congested.map(|client| client.key).collect(),
+            bytes_since: 0,
+        };
+        for slow in choose_slow(queues.into_iter(), limits) {
             self.drop_slow_client(&slow);
         }
     }
 
     fn drop_slow_client(&mut self, client: &ClientId) {
-        let Some(connection) = self.drop_client(client) else {
-            return;
-        };
-        let waiting = connection.writer.queued_bytes();
-        let why = format!("{waiting} bytes of replies were not read");
-        connection.closer.close(&why);
-        let name = format!("client {}", connection.name);
-        let event_log = &self.shared.event_log;
-        event_log.record(EventKind::TooSlow, client.key, &name, &why);
+        if let Some(slow) = self.drop_client(client) {
+            self.shared
+                .close_unread(client.key, &slow.name, &slow.writer, &slow.closer);
+        }
     }
 }
 
@@ -137,6 +176,7 @@ mod tests {
         send_queue_bytes_per_connection: 100,
         send_queue_bytes_per_client: 100,
         send_queue_bytes_total: 250,
+        send_timeout: Duration::MAX,
     };
 
     /// The limit for a client key covers the queues of all its sessions.

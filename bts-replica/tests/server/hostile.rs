@@ -131,12 +131,39 @@ async fn hostile_client_that_does_not_read_is_dropped_alone() {
     assert_eq!(ask(&mut good, 1, ping()).await.body, ReplyBody::Ack);
 }
 
+/// the client requests the dropped answers again.
+#[tokio::test]
+async fn client_that_requests_more_than_its_queue_holds_stays_connected() {
+    let fixture = Fixture::new(1);
+    let running = fixture.start(0);
+    let mut link = fixture.client("w1", 0, 2).await;
+    let frame = request(1, ClientBody::Spaces { after: None });
+    link.writer.try_send(frame).expect("it can be sent");
+    running.seen.wait(&format!("{} r1", Session(2))).await;
+    let mut reply = ask(&mut link, 2, ping()).await;
+    while reply.request != RequestId(2) {
+        reply = ask(&mut link, 2, ping()).await;
+    }
+    assert_eq!(running.seen.count("-client 2"), 0);
+}
+
+#[tokio::test]
+async fn hostile_client_that_reads_nothing_times_out() {
+    let fixture = Fixture::new(1);
+    let mut settings = fixture.settings(0);
+    settings.connections.send_queue_bytes_per_connection = 64 << 20;
+    settings.connections.send_timeout = Duration::from_millis(200);
+    let running = Running::start(settings);
+    assert_dropped(&not_reading(&fixture, &running, "w1", 2, 24).await).await;
+}
+
 #[tokio::test]
 async fn hostile_slowest_readers_are_dropped_first() {
     let fixture = Fixture::new(1);
     let mut settings = fixture.settings(0);
     settings.connections.send_queue_bytes_per_connection = 64 << 20;
     settings.connections.send_queue_bytes_total = 24 << 20;
+    settings.connections.send_timeout = Duration::from_secs(3600);
     let running = Running::start(settings);
     let mut unread = Vec::new();
     for (session, reports) in [(2, 8), (3, 16), (4, 12)] {
@@ -155,6 +182,7 @@ async fn hostile_sessions_of_one_key_share_a_limit_on_answers() {
     let mut settings = fixture.settings(0);
     settings.connections.send_queue_bytes_per_connection = 64 << 20;
     settings.connections.send_queue_bytes_per_client = 16 << 20;
+    settings.connections.send_timeout = Duration::from_secs(3600);
     let running = Running::start(settings);
     let mut links = Vec::new();
     for (name, session, reports) in [("w2", 1, 12), ("w1", 2, 8), ("w1", 3, 24)] {

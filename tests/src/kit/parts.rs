@@ -78,6 +78,7 @@ impl HasParts for ClientRequest {
             | ClientBody::Get { .. }
             | ClientBody::Watch(_)
             | ClientBody::List { .. }
+            | ClientBody::ListIds { .. }
             | ClientBody::Count(_)
             | ClientBody::Spaces { .. }
             | ClientBody::Settle => {}

@@ -15,10 +15,14 @@ const CLAIM_TIME: Duration = Duration::from_millis(700);
 
 /// Expands boards until an error occurs.
 pub(super) async fn work(space: &Space) -> Result<!, Error> {
+    expand(space, CLAIM_TIME).await
+}
+
+async fn expand(space: &Space, claim_time: Duration) -> Result<!, Error> {
     let space = space.without_timeout();
     loop {
         let claim = space.claim(template!["board", ?String]).await?;
-        sleep(CLAIM_TIME).await;
+        sleep(claim_time).await;
         let children = children_of(&claim.tuple().1);
         match claim.commit(children).await {
             Ok(()) | Err(Error::LeaseLost) => {}
@@ -29,18 +33,22 @@ pub(super) async fn work(space: &Space) -> Result<!, Error> {
 
 /// Starts one search after the other, and stores the number of solutions in a key.
 pub(super) async fn repeat(space: &Space) -> Result<!, Error> {
-    let boards = template!["board", ?String];
-    let solutions = template!["solution", ?String];
     // The search of an earlier demo may be unfinished.
-    space.wait_none(&boards).await?;
+    space.wait_none(template!["board", ?String]).await?;
     loop {
-        space.purge(&solutions).await?;
-        space.out(("board", "")).await?;
-        space.wait_none(&boards).await?;
-        let count = space.count(&solutions).await?;
+        let count = search(space).await?;
         space.key("queens/solutions").set(count).await?;
         space.counter("queens/searches").add(1).await?;
     }
+}
+
+/// Lets the workers run one search, and returns the number of solutions.
+async fn search(space: &Space) -> Result<u64, Error> {
+    let solutions = template!["solution", ?String];
+    space.take_up_to(usize::MAX, &solutions).await?;
+    space.out(("board", "")).await?;
+    space.wait_none(template!["board", ?String]).await?;
+    space.count(&solutions).await
 }
 
 /// Returns the tuples of the boards that have one more queen, in the next row.
@@ -60,16 +68,22 @@ fn children_of(board: &str) -> Vec<(&'static str, String)> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn six_queens_have_four_solutions() {
-        let mut open = children_of("");
-        let mut solutions = 0;
-        while let Some((kind, board)) = open.pop() {
-            match kind {
-                "solution" => solutions += 1,
-                _ => open.extend(children_of(&board)),
+    /// The worker has another client key, so the solutions are not the searcher's own tuples.
+    #[tokio::test]
+    async fn each_search_counts_four_solutions() -> Result<(), Box<dyn std::error::Error>> {
+        let cluster = bts_cluster::Cluster::start(1, &["searcher", "worker"])?;
+        let searcher = cluster.client("searcher").await?;
+        let worker = cluster.client("worker").await?;
+        let (searched, expanded) = (
+            searcher.space(SPACE)?.without_timeout(),
+            worker.space(SPACE)?,
+        );
+        for _ in 0..2 {
+            tokio::select! {
+                count = search(&searched) => assert_eq!(count?, 4),
+                Err(error) = expand(&expanded, Duration::ZERO) => return Err(error.into()),
             }
         }
-        assert_eq!(solutions, 4);
+        Ok(())
     }
 }

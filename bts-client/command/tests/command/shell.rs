@@ -51,7 +51,7 @@ fn shell_commands_return_tuples_and_exit_codes() {
     assert!(stderr(&beyond).contains("the new tuple refers to $1, but the old one has 1 fields"));
     let late = r#"bts in '("task", _)' --timeout $LIMIT.5 2> errors > out
         [ $? = 3 ] && [ ! -s out ] && grep "bts: timed out after $LIMIT.5s" errors"#;
-    site.until(late, 0, "s; in the last step, enough replicas");
+    site.until(late, 0, "s: no matching tuple was available");
     expect(&site.bts(&["out", "(1)", "--space", ""]), 2, "");
 }
 

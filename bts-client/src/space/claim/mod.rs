@@ -171,10 +171,10 @@ impl<M: Mode> Space<M> {
                     let held = Held::new(self, &free, holder);
                     return Ok((free, held));
                 }
-                TakeOutcome::Declined(record) if record.state().scope() > Scope::Visible => {
+                TakeOutcome::Declined(record, _loan) if record.state().scope() > Scope::Visible => {
                     Box::pin(self.finish_abandoned(record)).await?;
                 }
-                TakeOutcome::Declined(free) => {
+                TakeOutcome::Declined(free, _loan) => {
                     if let Some(held) = Box::pin(self.claim_version(&free)).await? {
                         return Ok((free, held));
                     }

@@ -1,12 +1,15 @@
 //! Waits for one task, reads its result, and changes it.
 
 use bts_core::ids::VersionId;
+use bts_core::template::Origin;
 use tokio::time::Instant;
 
+use crate::config::Timeout;
+use crate::entries::awaited::Polled;
 use crate::error::failed::Failed;
 use crate::error::{Error, Unusable, if_usable};
 use crate::tasks::record::names::{Need, Return};
-use crate::tasks::record::tuple::Phase;
+use crate::tasks::record::tuple::{self, Phase, Position};
 use crate::tasks::record::{Event, FailureReason, Status, TaskState};
 use crate::tasks::store::{Applied, Queue, Stored, recheck_after};
 use crate::tuple::Field;
@@ -18,6 +21,12 @@ pub(crate) async fn until_ended(
     entry: &VersionId,
     phase: Phase,
 ) -> Result<Option<Stored>, Error> {
+    let entries = queue.entries();
+    entries.shared.check_process()?;
+    let direct = entries.shared.awaited.direct();
+    if direct.is_none() && entries.timeout == Timeout::Never {
+        return Box::pin(until_watched(queue, entry, phase)).await;
+    }
     let gone = async {
         let began = Instant::now();
         loop {
@@ -33,6 +42,27 @@ pub(crate) async fn until_ended(
         finished = queue.until_in(entry, phase) => finished,
         gone = gone => gone,
     }
+}
+
+/// Works like [`until_ended`], with one watch for all tasks of the submitter in this queue.
+async fn until_watched(
+    queue: &Queue,
+    entry: &VersionId,
+    phase: Phase,
+) -> Result<Option<Stored>, Error> {
+    let fields = [
+        (Position::Queue, queue.name.as_str().into()),
+        (Position::Phase, phase.into()),
+    ];
+    let ended = tuple::template(fields).with_origin(Origin::Creator(*entry.origin()));
+    let read = || async {
+        Ok(match queue.current(entry).await? {
+            Some(open) if !open.task.is_finished() => Polled::Pending,
+            Some(finished) => Polled::Ready(finished),
+            None => Polled::Removed,
+        })
+    };
+    queue.entries().await_entry(ended, entry, read).await
 }
 
 /// Returns the result of a finished task, or `None` if the result was discarded, or was deleted

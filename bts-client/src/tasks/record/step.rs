@@ -45,8 +45,9 @@ pub(crate) enum Event {
     Succeed(Success),
     /// With the report of the attempt, and the settings of the worker.
     Fail(Failure, String, Limits),
-    /// The worker cannot run the task, for this reason.
-    Decline(String),
+    /// The worker cannot run the task, for this reason. The number counts the tasks that the worker
+    /// has declined in a row before this one.
+    Decline(String, u32),
     /// Requeues the task as if the worker had not claimed it.
     Release,
     /// Requeues the task as if the claim had expired.
@@ -145,7 +146,9 @@ pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
             }
             status
         }
-        (Running(_) | Expired(_), Event::Decline(reason)) => next.decline(reason, now),
+        (Running(_) | Expired(_), Event::Decline(reason, streak)) => {
+            next.decline(reason, *streak, now)
+        }
         (Running(_) | Expired(_), Event::Release) => next.put_back(Waiting),
         (Running(_) | Expired(_), Event::Lose) => {
             next.history.lost = next.history.lost.saturating_add(1);
@@ -277,10 +280,12 @@ impl Task {
     }
 
     /// Ranks the task behind all other tasks for a while, so that the worker can reach the tasks
-    /// that it can run.
-    fn decline(&mut self, reason: &str, now: u64) -> Status {
+    /// that it can run. The tasks of a `streak` return one by one, so that their cost does not grow
+    /// with their number.
+    fn decline(&mut self, reason: &str, streak: u32, now: u64) -> Status {
         let history = &mut self.history;
         let time_ms = doubled(DECLINED_MS, history.declines, DECLINED_MAX_MS);
+        let time_ms = time_ms.max(DECLINED_MAX_MS.min(DECLINED_MS * (u64::from(streak) + 1)));
         let worker = hash_of(&history.worker);
         if history.decliners.len() < DECLINERS_MAX && !history.decliners.contains(&worker) {
             history.decliners.push(worker);

@@ -93,7 +93,7 @@ fn r810_each_timer_but_that_of_a_result_makes_the_task_wait() {
     let cases = [
         (running.clone(), 1),
         (failed(&running, FailureKind::Error, "no"), 0),
-        (after(&running, Event::Decline("old".into())), 0),
+        (after(&running, Event::Decline("old".into(), 0)), 0),
         (after(&running, Event::Block(1, version(1))), 0),
     ];
     for (task, lost) in cases {
@@ -103,6 +103,14 @@ fn r810_each_timer_but_that_of_a_result_makes_the_task_wait() {
     }
     let done = after(&running, success(Some("1".into()), ""));
     assert_eq!(expired(&done), None);
+}
+
+#[test]
+fn tasks_that_a_worker_declines_in_a_row_return_one_by_one() {
+    let running = claimed(&new());
+    let status = |streak| after(&running, Event::Decline("no".into(), streak)).status;
+    let expected = [10_000, 20_000, 600_000].map(|ms| Status::Declined(NOW + ms));
+    assert_eq!([0, 1, 5000].map(status), expected);
 }
 
 #[test]
@@ -203,7 +211,7 @@ fn longest_task_fits_into_a_tuple_and_stays_well_formed() {
     task.terms.limits.attempts = Some(99);
     for worker in 0..30 {
         let running = claimed_by(&task, format!("{worker:100}"));
-        task = after(&running, Event::Decline(long.clone()));
+        task = after(&running, Event::Decline(long.clone(), 0));
         task = expired(&failed(&claimed(&task), FailureKind::Error, &long)).expect("a replacement");
     }
     let output = "x".repeat(OUTPUT_BYTES_MAX - 9);

@@ -335,7 +335,7 @@ impl Queue {
         let decline = TakeCallback::Check(Box::new(|_| false));
         Ok(match entries.take(template, false, decline).await? {
             TakeOutcome::Absent => None,
-            TakeOutcome::Declined(found) | TakeOutcome::Won(found, _) => Some(found),
+            TakeOutcome::Declined(found, _) | TakeOutcome::Won(found, _) => Some(found),
         })
     }
 

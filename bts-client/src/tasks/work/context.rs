@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::future::ready;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
@@ -144,6 +144,8 @@ pub(super) struct Context {
     pub(super) contact: Arc<Contact>,
     /// The task of the most recent failed attempt.
     pub(super) latest_failure: Mutex<Option<Stored>>,
+    /// How many tasks the worker has declined since it last ran one.
+    pub(super) declined_in_a_row: AtomicU32,
     /// The tokens of the claims that the worker holds or is acquiring.
     tokens: Mutex<BTreeSet<u64>>,
     /// A cache of recently seen heartbeats.
@@ -252,6 +254,7 @@ impl Context {
             workspaces: Workspaces::default(),
             contact: Arc::default(),
             latest_failure: Mutex::default(),
+            declined_in_a_row: AtomicU32::new(0),
             tokens: Mutex::default(),
             heartbeats: Mutex::default(),
         }

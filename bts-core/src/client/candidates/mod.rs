@@ -2,6 +2,7 @@
 //! operation tries them.
 
 mod fetch;
+mod ready;
 mod reports;
 pub(super) mod view;
 mod writeback;
@@ -9,14 +10,13 @@ mod writeback;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use super::optimizations::prefetch::ReadyVersion;
 use super::step::Step;
 use super::timer::Wake;
 use crate::content::Attributes;
 use crate::hash::Digest;
-use crate::ids::{ReplicaSet, RequestId, SpaceName, VersionId};
-use crate::message::{ClientBody, FoundVersion, Refused};
-use crate::rank::{ReadOrder, UNRANKED};
+use crate::ids::{ReplicaSet, SpaceName, VersionId};
+use crate::message::{ClientBody, FoundVersion};
+use crate::rank::{self, ReadOrder};
 use crate::template::Template;
 use crate::time::{Span, Time};
 use view::{Required, VersionView};
@@ -65,19 +65,6 @@ impl Candidates {
         }
     }
 
-    /// Returns the versions that a take can use immediately, and closes all requests about
-    /// candidates. Ranked versions come first, in the order of the read and without gaps.
-    pub(super) fn into_ready(mut self, step: &mut Step<'_>) -> Vec<ReadyVersion> {
-        let is_preceded = |view: &&VersionView| self.preceded_since(step, view).is_some();
-        let preceded = self.views.values().filter(is_preceded);
-        let preceded: Vec<_> = preceded.map(|view| view.id.clone()).collect();
-        let views = std::mem::take(&mut self.views).into_values();
-        let mut ready: Vec<_> = views.filter_map(|view| view.into_ready(step)).collect();
-        ready.retain(|candidate| !preceded.contains(&candidate.id));
-        ready.sort_by_key(|candidate| self.order.key(candidate.head.min(UNRANKED)));
-        ready
-    }
-
     /// Drops contents outside the range of a listing, and versions that too few of the `finished`
     /// replicas report. Keeps the replacements of swaps. Otherwise a listing during a swap
     /// would often miss both the old and the new tuple.
@@ -90,11 +77,8 @@ impl Candidates {
         finished: ReplicaSet,
         is_in_range: impl Fn(Digest) -> bool,
     ) {
-        let needed = step.size().listed_by(finished.len());
         for (id, mut view) in std::mem::take(&mut self.views) {
-            let reports = view.reports.keys().filter(|r| finished.contains(**r));
-            let is_listed = id.version() > 0 || reports.count() >= needed;
-            if is_listed && view.keep_in_range(&is_in_range) {
+            if is_listed(step, &view, finished) && view.keep_in_range(&is_in_range) {
                 self.views.insert(id, view);
             } else {
                 view.close_requests(step);
@@ -102,26 +86,36 @@ impl Candidates {
         }
     }
 
-    /// Adds a prefetched version.
-    pub(super) fn with(mut self, view: VersionView) -> Self {
-        self.views.insert(view.id.clone(), view);
-        self
+    /// Like [`keep_listed`](Self::keep_listed), for replicas that send only ranked contents. Returns
+    /// the versions, each with whether it is present.
+    pub(super) fn listed_ids(
+        &self,
+        step: &Step<'_>,
+        finished: ReplicaSet,
+        is_in_range: impl Fn(Digest) -> bool,
+    ) -> impl Iterator<Item = (&VersionId, bool)> {
+        self.views.iter().filter_map(move |(id, view)| {
+            let position_of = |hash: &_| match view.contents.get(hash) {
+                Some(content) => content.position(id),
+                None => rank::position(id, None),
+            };
+            let hashes = view.reports.values().flat_map(|report| &report.contents);
+            let mut here = hashes.filter(|hash| is_in_range(position_of(hash)));
+            let first = here.next().filter(|_| is_listed(step, view, finished))?;
+            let mut here = std::iter::once(first).chain(here);
+            Some((id, here.any(|hash| view.is_present(step.size(), *hash))))
+        })
     }
 
-    /// Drops versions that other operations of this client have taken.
+    /// Drops versions that other operations of this client have taken or lost.
     fn drop_taken(&mut self, step: &mut Step<'_>) {
         let taken_versions = &step.shared.taken_versions;
-        let taken = self.views.keys().filter(|id| taken_versions.has_taken(id));
+        let taken = self.views.keys().filter(|id| taken_versions.is_removed(id));
         for id in taken.cloned().collect::<Vec<_>>() {
             if let Some(mut view) = self.views.remove(&id) {
                 view.close_requests(step);
             }
         }
-    }
-
-    /// Returns whether this is an open request about one of the candidates.
-    pub(super) fn owns(&self, request: RequestId) -> bool {
-        self.views.values().any(|view| view.owns(request))
     }
 
     /// Returns whether a former candidate was dropped because it was taken or swapped.
@@ -131,20 +125,6 @@ impl Candidates {
 
     pub(super) fn is_empty(&self) -> bool {
         self.views.is_empty()
-    }
-
-    /// Returns whether there are at least `count` candidates, and other operations of this client
-    /// have chosen all of them. This happens with ranked versions, because all reads of the client
-    /// then find the same versions.
-    pub(super) fn is_crowded_out(&self, step: &Step<'_>, count: usize) -> bool {
-        let is_ranked = |view: &VersionView| {
-            let mut contents = view.contents.values();
-            contents.any(|content| Attributes::rank_of(content.attributes.as_ref()).is_some())
-        };
-        let is_used = |id| step.shared.taken_versions.is_used(id);
-        self.views.len() >= count
-            && self.views.keys().all(is_used)
-            && self.views.values().any(is_ranked)
     }
 
     /// Returns the first version in the order of the read that is present and uncontested at `q`
@@ -179,16 +159,14 @@ impl Candidates {
 
     /// Returns the version to take next: the first version in the order of the read that no other
     /// operation of this client is taking. Versions that are reserved for other clients are skipped
-    /// for `RESERVED_WAIT`, and then come after the unreserved versions. Versions that replicas
-    /// have refused to this client come last.
+    /// for `RESERVED_WAIT`, and then come after the unreserved versions.
     pub(super) fn choose(
         &mut self,
         step: &mut Step<'_>,
         required: Required,
-        refused: &BTreeMap<VersionId, Refused>,
         wake: &mut Wake,
     ) -> Option<FoundVersion> {
-        let choices = self.choices(step, required, refused, wake);
+        let choices = self.choices(step, required, wake);
         let (best, _) = choices.into_iter().next()?;
         self.unless_preceded(step, best, wake)
     }
@@ -201,7 +179,7 @@ impl Candidates {
         count: usize,
         wake: &mut Wake,
     ) -> Vec<FoundVersion> {
-        let choices = self.choices(step, Required::Present, &BTreeMap::new(), wake);
+        let choices = self.choices(step, Required::Present, wake);
         let may_be_preceded = self.has_unusable(step);
         let unpreceded = choices.into_iter().map_while(|(choice, position)| {
             if may_be_preceded {
@@ -227,30 +205,24 @@ impl Candidates {
         &mut self,
         step: &mut Step<'_>,
         required: Required,
-        refused: &BTreeMap<VersionId, Refused>,
         wake: &mut Wake,
     ) -> Vec<(FoundVersion, Digest)> {
         self.drop_taken(step);
         let mut choices = Vec::new();
         for (choice, position) in self.usable_with_position(step, required, wake) {
-            if step
-                .shared
-                .taken_versions
-                .leave_to_other(&choice.id, step.op_id)
-            {
+            if step.shared.taken_versions.must_skip(&choice.id, step.op_id) {
                 continue;
             }
             let Some(view) = self.views.get(&choice.id) else {
                 continue;
             };
-            let is_refused = refused.contains_key(&choice.id);
             let is_reserved = view.is_reserved(step.size());
             let free_at = view.first_seen + RESERVED_WAIT;
             if is_reserved && step.now < free_at {
                 wake.at(free_at);
             } else {
                 let key = self.order.key(position.head());
-                choices.push(((is_refused, is_reserved, key), (choice, position)));
+                choices.push(((is_reserved, key), (choice, position)));
             }
         }
         choices.sort_by_key(|(order, _)| *order);
@@ -287,7 +259,7 @@ impl Candidates {
                 && other.usable_content(size).is_none()
                 && other.best_content(size).is_some_and(is_expected)
                 && !other.is_reserved(size)
-                && !step.shared.taken_versions.is_used(&other.id)
+                && step.shared.taken_versions.is_available(&other.id)
         };
         self.views.values().any(precedes).then_some(view.first_seen)
     }
@@ -312,8 +284,12 @@ impl Candidates {
             {
                 continue;
             }
-            if view.resolve_at > step.now {
-                wake.at(view.resolve_at);
+            // Another client is about to take a version that is reserved wherever it is reported.
+            let is_of_other = view.reports.values().all(|report| report.is_reserved);
+            let free_at = Some(view.first_seen + RESERVED_WAIT).filter(|at| step.now < *at);
+            let free_at = free_at.filter(|_| self.is_take && is_of_other);
+            if let Some(until) = view.awaits_offers(step.now).or(free_at) {
+                wake.at(until);
                 continue;
             }
             let Some(hash) = view.best_verified_content(step) else {
@@ -424,6 +400,12 @@ impl Candidates {
         }
         present
     }
+}
+
+/// Returns whether enough of the `finished` replicas have listed a version.
+fn is_listed(step: &Step<'_>, view: &VersionView, finished: ReplicaSet) -> bool {
+    let reports = view.reports.keys().filter(|r| finished.contains(**r));
+    view.id.version() > 0 || reports.count() >= step.size().listed_by(finished.len())
 }
 
 #[cfg(test)]

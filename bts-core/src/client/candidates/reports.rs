@@ -36,7 +36,7 @@ impl Candidates {
         self.withdraw(step, from);
         for (earlier, report) in checked.into_iter().enumerate() {
             let id = report.id.clone();
-            self.record(step, from, report, Time::ZERO);
+            self.record(step, from, report, None);
             if let Some(view) = self.views.get_mut(&id) {
                 view.listed_after.entry(from).or_insert(earlier);
             }
@@ -44,17 +44,29 @@ impl Candidates {
         Some(())
     }
 
-    /// Adds reports of a replica: a new match, or a page of a listing. If a report is malformed,
-    /// ignores all of them and returns `None`.
+    /// Adds a new match that a replica has reported to a waiter. The client waits for the reports of
+    /// other replicas until `resolve_at`.
+    pub(in crate::client) fn add_offer(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        candidate: Candidate,
+        resolve_at: Time,
+    ) {
+        if let Some(report) = self.check(step, from, candidate) {
+            self.record(step, from, report, Some(resolve_at));
+        }
+    }
+
+    /// Adds a page of a listing. If a report is malformed, ignores all of them and returns `None`.
     pub(in crate::client) fn add_reports(
         &mut self,
         step: &mut Step<'_>,
         from: ReplicaId,
         candidates: Vec<Candidate>,
-        resolve_at: Time,
     ) -> Option<()> {
         for report in self.check_all(step, from, candidates)? {
-            self.record(step, from, report, resolve_at);
+            self.record(step, from, report, None);
         }
         Some(())
     }
@@ -143,9 +155,13 @@ impl Candidates {
         step: &mut Step<'_>,
         from: ReplicaId,
         report: WellFormedReport,
-        resolve_at: Time,
+        offered_until: Option<Time>,
     ) {
-        if step.shared.taken_versions.has_taken(&report.id) {
+        let taken_versions = &step.shared.taken_versions;
+        if taken_versions.has_lost(&report.id) {
+            return step.tell([from], ClientBody::RemovalHint { id: report.id });
+        }
+        if taken_versions.is_removed(&report.id) {
             return;
         }
         match self.dropped.get(&report.id) {
@@ -155,7 +171,7 @@ impl Candidates {
             Some(Dropped::Refused) => return,
             None => {}
         }
-        let new = || VersionView::new(report.id.clone(), step.now, resolve_at);
+        let new = || VersionView::new(report.id.clone(), step.now, offered_until);
         let view = self.views.entry(report.id.clone()).or_insert_with(new);
         view.reports.insert(from, report.report);
         if let Some(Disclosed(content)) = report.full {
@@ -171,9 +187,13 @@ impl Candidates {
         }
     }
 
-    /// Drops all reports of a replica, and the versions that no other replica reports.
+    /// Drops the reports of a replica, and the versions that no other replica reports. Keeps recent
+    /// offers, because the offers of other replicas may still be in flight.
     fn withdraw(&mut self, step: &mut Step<'_>, from: ReplicaId) {
         self.views.retain(|_, view| {
+            if view.awaits_offers(step.now).is_some() {
+                return true;
+            }
             view.reports.remove(&from);
             view.listed_after.remove(&from);
             let is_reported = !view.reports.is_empty();

@@ -7,13 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::fetch::Fetch;
 use super::writeback::WriteBack;
 use crate::client::contents::UnverifiedContent;
-use crate::client::optimizations::prefetch::ReadyVersion;
+use crate::client::demands::ReadyVersion;
 use crate::client::replies::{Refusals, VersionReport};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::content::{ContentProof, HeldContent};
 use crate::hash::Digest;
-use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
+use crate::ids::{ContentHash, ReplicaId, ReplicaSet, VersionId};
 use crate::quorum::ClusterSize;
 use crate::time::Time;
 
@@ -40,9 +40,9 @@ pub(in crate::client) struct VersionView {
     /// Contents that arrived with an invalid proof, each with its sender.
     pub(in crate::client) invalid_proofs: BTreeSet<(ContentHash, ReplicaId)>,
     pub(in crate::client) first_seen: Time,
-    /// When the client begins to fetch the content or to write the version back. Until then, it
-    /// waits for other replicas to report the version.
-    pub(in crate::client) resolve_at: Time,
+    /// For a version that was first reported as a new match: until when the client waits for other
+    /// replicas to report it, before it fetches the content or writes the version back.
+    offered_until: Option<Time>,
     /// The replicas that say that this version was removed.
     pub(in crate::client) removed_by: ReplicaSet,
     /// The replicas that refuse the write-back of this version.
@@ -54,7 +54,7 @@ pub(in crate::client) struct VersionView {
 }
 
 impl VersionView {
-    pub(in crate::client) fn new(id: VersionId, now: Time, resolve_at: Time) -> Self {
+    pub(in crate::client) fn new(id: VersionId, now: Time, offered_until: Option<Time>) -> Self {
         Self {
             id,
             reports: BTreeMap::new(),
@@ -63,7 +63,7 @@ impl VersionView {
             non_matching: BTreeSet::new(),
             invalid_proofs: BTreeSet::new(),
             first_seen: now,
-            resolve_at,
+            offered_until,
             removed_by: ReplicaSet::default(),
             refusals: Refusals::default(),
             no_capacity: BTreeMap::new(),
@@ -72,12 +72,21 @@ impl VersionView {
         }
     }
 
-    /// Creates the view of a prefetched version.
-    pub(in crate::client) fn of_ready(entry: ReadyVersion, now: Time) -> Self {
-        let mut view = Self::new(entry.id, now, now);
-        view.reports = entry.reports;
-        view.contents.insert(entry.hash, entry.content);
-        view
+    /// Returns until when the client waits for further offers of the version, if it still does.
+    pub(super) fn awaits_offers(&self, now: Time) -> Option<Time> {
+        self.offered_until.filter(|until| now < *until)
+    }
+
+    /// Returns the hash that `q` replicas report as uncontested, and as reserved for no other
+    /// client. Two clients cannot both have this result for one round of reservations.
+    pub(super) fn exclusive_content(&self, size: ClusterSize) -> Option<ContentHash> {
+        if self.reports.len() < size.quorum() {
+            return None;
+        }
+        let hash = self.best_content(size)?;
+        let is_free =
+            |(_, report): &(_, &VersionReport)| !report.is_contested && !report.is_reserved;
+        (self.holdings(hash).filter(is_free).count() >= size.quorum()).then_some(hash)
     }
 
     /// Returns the content with which the client may return the version, or `None` if there is none
@@ -118,33 +127,23 @@ impl VersionView {
         !self.contents.is_empty()
     }
 
-    /// Closes the requests about this version. Returns the version if a take can use it at once.
-    pub(in crate::client) fn into_ready(mut self, step: &mut Step<'_>) -> Option<ReadyVersion> {
+    /// Closes the requests about this version, and returns it with this content. Replicas that do
+    /// not have the content ask for it.
+    pub(super) fn into_ready(
+        mut self,
+        step: &mut Step<'_>,
+        hash: ContentHash,
+    ) -> Option<ReadyVersion> {
         self.close_requests(step);
-        let size = step.size();
-        let (hash, content) = self.usable_content(size)?;
-        let head = content.position(&self.id).head();
-        if self.is_reserved(size) {
-            return None;
-        }
-        let holders: ReplicaSet = self.holders(hash).collect();
-        for (replica, report) in &mut self.reports {
-            let is_holder = holders.contains(*replica);
-            report.contents.retain(|held| is_holder && *held == hash);
-        }
         Some(ReadyVersion {
             content: self.contents.remove(&hash)?,
             id: self.id,
             hash,
-            head,
-            reports: self.reports,
+            partial_content: None,
+            missing_at: ReplicaSet::default(),
+            seen_at: step.now,
+            is_offer: self.offered_until.is_some(),
         })
-    }
-
-    /// Returns whether this is an open fetch or write-back of the version.
-    pub(in crate::client) fn owns(&self, request: RequestId) -> bool {
-        let written = self.write_back.as_ref().and_then(|w| w.sent_by(request));
-        written.is_some() || self.fetch.wanted_by(request).is_some()
     }
 
     /// Closes the requests about this version, so that another operation can continue with the

@@ -85,11 +85,6 @@ impl Absence {
         self.timeout = Span::from_micros(round_trip.as_micros() + straggler_wait.as_micros());
     }
 
-    /// Returns whether this is an open request of round 2.
-    pub(super) fn owns(&self, request: RequestId) -> bool {
-        self.rounds.iter().any(|round| round.request == request)
-    }
-
     pub(super) fn close(&mut self, step: &mut Step<'_>) {
         let sent = self.rounds.iter().map(|round| round.request);
         sent.for_each(|request| step.close(request));

@@ -72,7 +72,7 @@ impl Operation for CompareAndSwap {
     fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         match &mut self.stage {
             Stage::Waiting(id, hash, replacement) => {
-                if step.shared.taken_versions.has_taken(id) {
+                if step.shared.taken_versions.is_removed(id) {
                     return Some(Outcome::None);
                 }
                 if step.shared.taken_versions.leave_to_other(id, step.op_id) {

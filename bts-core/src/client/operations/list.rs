@@ -10,20 +10,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cancelled, Operation};
 use crate::client::candidates::Candidates;
+use crate::client::demands::Query;
 use crate::client::op::{ListedPart, Outcome};
 use crate::client::optimizations::rtt::straggler_wait;
 use crate::client::replies::Refusals;
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::hash::Digest;
-use crate::ids::{ReplicaId, ReplicaSet, RequestId, SpaceName, VersionId};
+use crate::ids::{ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::limits::PAGE_ENTRIES_MAX;
 use crate::message::{Candidate, ClientBody, FoundVersion, Reply, ReplyBody};
-use crate::template::Template;
 use crate::time::Time;
 
 #[derive(Debug)]
 pub(super) struct List {
+    what: Listed,
     /// Where the previous part ended.
     after: Option<Digest>,
     /// Where this part ends. `None` until `q` replicas have sent their first page.
@@ -31,13 +32,21 @@ pub(super) struct List {
     candidates: Candidates,
     /// The progress of each replica. Empty once no more pages are requested.
     pages: BTreeMap<ReplicaId, ListProgress>,
-    /// The listed versions that this client has taken itself, and the versions that were candidates
+    /// The listed versions that this client knows to be removed, and the versions that were candidates
     /// when the client stopped requesting pages.
     listed: Vec<VersionId>,
     refusals: Refusals,
     began: Time,
     /// When the client stops waiting for stragglers. `None` until `q` replicas have finished.
     wait_until: Option<Time>,
+}
+
+/// What a listing returns.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Listed {
+    Contents,
+    /// Replicas send only the contents that have a rank, because the position depends on the rank.
+    Ids,
 }
 
 /// The progress of one replica.
@@ -71,11 +80,12 @@ impl List {
     /// Asks all replicas for their first page.
     pub(super) fn begin(
         step: &mut Step<'_>,
-        space: SpaceName,
-        template: Template,
+        (space, template): Query,
         after: Option<Digest>,
+        what: Listed,
     ) -> Self {
         let mut list = Self {
+            what,
             candidates: Candidates::new(space, template, false),
             after,
             end: None,
@@ -101,9 +111,33 @@ impl List {
         }
         // A faulty replica may report versions of other parts, which the client would then return
         // twice.
-        let is_in_range = |hash| self.after < Some(hash) && Some(PageEnd::At(hash)) <= self.end;
+        let is_in_range = self.range();
         self.candidates.keep_listed(step, finished, is_in_range);
         self.listed.extend(self.candidates.views.keys().cloned());
+    }
+
+    /// Returns the predicate for the positions of this part.
+    fn range(&self) -> impl Fn(Digest) -> bool + use<> {
+        let (after, end) = (self.after, self.end);
+        move |position| after < Some(position) && Some(PageEnd::At(position)) <= end
+    }
+
+    /// Returns the result of a listing of ids. Without the contents, the client cannot write
+    /// versions back, so the caller must list each entry that fewer than `q` replicas confirm.
+    fn ids(&self, step: &Step<'_>) -> Option<ListedPart> {
+        let listed = self
+            .candidates
+            .listed_ids(step, self.finished(), self.range());
+        let (present, others): (Vec<_>, Vec<_>) = listed.partition(|(_, is_present)| *is_present);
+        let present: BTreeSet<_> = present.into_iter().map(|(id, _)| id.at(0)).collect();
+        let others = others.into_iter().map(|(id, _)| id).chain(&self.listed);
+        let others: BTreeSet<_> = others.map(|id| id.at(0)).collect();
+        Some(ListedPart {
+            changed: others.difference(&present).cloned().collect(),
+            ids: present.into_iter().collect(),
+            end: self.end?.hash(),
+            ..ListedPart::default()
+        })
     }
 
     /// Returns the replicas that have answered the last request, each with the end of its last
@@ -126,10 +160,19 @@ impl List {
     }
 
     fn ask(&mut self, step: &mut Step<'_>, replica: ReplicaId, after: Option<Digest>) {
-        let body = ClientBody::List {
-            space: self.candidates.space.clone(),
-            template: self.candidates.template.clone(),
-            after,
+        let space = self.candidates.space.clone();
+        let template = self.candidates.template.clone();
+        let body = match self.what {
+            Listed::Contents => ClientBody::List {
+                space,
+                template,
+                after,
+            },
+            Listed::Ids => ClientBody::ListIds {
+                space,
+                template,
+                after,
+            },
         };
         let request = step.ask([replica], body);
         self.pages
@@ -150,14 +193,11 @@ impl List {
         let taken_versions = &step.shared.taken_versions;
         let own = candidates
             .iter()
-            .filter(|candidate| taken_versions.has_taken(&candidate.id));
+            .filter(|candidate| taken_versions.is_removed(&candidate.id));
         self.listed
             .extend(own.map(|candidate| candidate.id.clone()));
         let reports = &mut self.candidates;
-        if reports
-            .add_reports(step, from, candidates, Time::ZERO)
-            .is_none()
-        {
+        if reports.add_reports(step, from, candidates).is_none() {
             return;
         }
         self.pages.insert(
@@ -221,6 +261,9 @@ impl Operation for List {
                 wake.at(wait_until);
                 return None;
             }
+            if self.what == Listed::Ids {
+                return self.ids(step).map(Outcome::Listed);
+            }
             self.end_pages(step);
         }
         self.candidates.resolve(step, true, wake);
@@ -241,6 +284,7 @@ impl Operation for List {
         Some(Outcome::Listed(ListedPart {
             found,
             partial,
+            ids: Vec::new(),
             changed: changed.difference(&confirmed).cloned().collect(),
             end: self.end?.hash(),
         }))
@@ -248,7 +292,12 @@ impl Operation for List {
 
     fn restart(&mut self, step: &mut Step<'_>) {
         let (space, template) = (&self.candidates.space, &self.candidates.template);
-        *self = Self::begin(step, space.clone(), template.clone(), self.after);
+        *self = Self::begin(
+            step,
+            (space.clone(), template.clone()),
+            self.after,
+            self.what,
+        );
     }
 
     fn cancel(&mut self, _: &mut Step<'_>) -> Cancelled {

@@ -13,8 +13,8 @@ mod read;
 mod reserve;
 mod settle;
 mod spaces;
+mod supply;
 mod take;
-mod take_prefetch;
 mod timing;
 mod turn;
 mod watch;
@@ -28,17 +28,19 @@ use crate::client::timer::Wake;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::ReplicaId;
 use crate::invalid::Malformed;
-use crate::message::{Candidate, CountRequest, Reply, WatchRequest};
+use crate::message::{CountRequest, Reply, WatchRequest};
+use crate::time::Time;
 use compare_and_swap::CompareAndSwap;
 use count::Count;
 use get::Get;
 use inspect::Inspect;
-use list::List;
+use list::{List, Listed};
 use out::Out;
 use read::Read;
 use reserve::Reserve;
 use settle::Settle;
 use spaces::Spaces;
+pub(super) use supply::Supply;
 use take::Take;
 use turn::Turn;
 use watch::Watch;
@@ -78,14 +80,6 @@ pub(super) trait Operation: Debug + Send {
 
     fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled;
 
-    /// Returns whether this operation is a take that has not chosen a version yet.
-    fn is_choosing(&self) -> bool {
-        false
-    }
-
-    /// Handles offers that replicas have made to blocked `in`s of the same template.
-    fn on_offers(&mut self, _: &mut Step<'_>, _: Vec<(ReplicaId, Candidate)>) {}
-
     /// Returns the new events for the caller. Only watches have events.
     fn take_events(&mut self) -> Vec<WatchEvent> {
         Vec::new()
@@ -104,7 +98,11 @@ pub(super) enum Cancelled {
 }
 
 /// Begins an operation. Fails before anything is sent if a tuple or template is malformed.
-pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Box<dyn Operation>, Malformed> {
+pub(super) fn begin(
+    step: &mut Step<'_>,
+    op: Op,
+    invoked_at: Time,
+) -> Result<Box<dyn Operation>, Malformed> {
     if let Some(template) = op.template() {
         template.check()?;
     }
@@ -121,13 +119,23 @@ pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Box<dyn Operation>, M
             template,
             wait,
             with,
-        } => Box::new(Take::begin(step, space, template, wait, with)),
+        } => Box::new(Take::begin(step, (space, template), wait, with, invoked_at)),
         Op::Reserve(wanted) => Box::new(Reserve::begin(step, wanted)),
         Op::List {
             space,
             template,
             after,
-        } => Box::new(List::begin(step, space, template, after)),
+        } => Box::new(List::begin(
+            step,
+            (space, template),
+            after,
+            Listed::Contents,
+        )),
+        Op::ListIds {
+            space,
+            template,
+            after,
+        } => Box::new(List::begin(step, (space, template), after, Listed::Ids)),
         Op::Count {
             space,
             template,

@@ -11,17 +11,21 @@ use super::absent::Absence;
 use super::timing::ReadTiming;
 use super::{Cancelled, Operation};
 use crate::client::candidates::Candidates;
+use crate::client::demands::Query;
 use crate::client::op::Outcome;
-use crate::client::optimizations::prefetch::Query;
 use crate::client::replies::{Answer, Answers, Refusals};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::hash::{Domain, Hasher};
 use crate::ids::{AbsenceCheckId, ReplicaId, ReplicaSet, RequestId, SpaceName};
+use crate::limits::NOTIFICATIONS_PER_WAITER_MAX;
 use crate::message::{Candidate, ClientBody, ReadMode, ReadRequest, Refused, Reply, ReplyBody};
 use crate::rank::ReadOrder;
 use crate::template::Template;
 use crate::time::Time;
+
+/// A waiter renews its credit after this many offers, so that the credit rarely runs out.
+const RENEWED_AFTER_OFFERS: u32 = NOTIFICATIONS_PER_WAITER_MAX * 5 / 8;
 
 /// The search for a matching version, which reads and takes share.
 #[derive(Debug)]
@@ -29,10 +33,11 @@ pub(super) struct Reading {
     pub(super) candidates: Candidates,
     /// The request of round 1.
     request: RequestId,
-    /// Whether the client has sent round 1. A take that begins with a prefetched version may never
-    /// need to.
+    /// Whether the client has sent round 1.
     is_asked: bool,
     mode: ReadMode,
+    /// The replica that sends contents instead of hashes.
+    source: ReplicaId,
     /// Maximum number of versions that each replica reports.
     count: usize,
     /// When the read joined the wait queue of a key, if it did.
@@ -112,16 +117,12 @@ impl Reading {
         reading
     }
 
-    /// Begins a read that asks the replicas only if these candidates do not suffice.
-    pub(super) fn with_candidates(
-        step: &mut Step<'_>,
-        candidates: Candidates,
-        mode: ReadMode,
-    ) -> Self {
+    fn with_candidates(step: &mut Step<'_>, candidates: Candidates, mode: ReadMode) -> Self {
         Self {
             candidates,
             request: step.new_request_id(),
             is_asked: false,
+            source: ReplicaId::default(),
             mode,
             count: usize::from(step.shared.options.candidates),
             queued_since: None,
@@ -151,11 +152,59 @@ impl Reading {
         *self = Self::begin_with(step, space.clone(), template.clone(), self.mode, count);
     }
 
-    /// Returns whether other takes of this client have chosen all versions in the answers, and the
-    /// replicas may have more matches.
-    pub(super) fn is_crowded_out(&self, step: &Step<'_>) -> bool {
+    /// Returns how many versions the read requests from each replica.
+    pub(super) fn count(&self) -> usize {
+        self.count
+    }
+
+    pub(super) fn mode(&self) -> ReadMode {
+        self.mode
+    }
+
+    /// Returns when the client last sent round 1 to all replicas.
+    pub(super) fn began(&self) -> Time {
+        self.timing.began()
+    }
+
+    pub(super) fn is_answered(&self, step: &Step<'_>) -> bool {
         self.answers.len() >= step.size().quorum()
-            && self.candidates.is_crowded_out(step, self.count)
+    }
+
+    /// Returns whether a correct replica may have more free matches than it has listed.
+    pub(super) fn has_more(&self, step: &Step<'_>) -> bool {
+        self.correct_replica_answers(step, |answer| answer.is_full)
+    }
+
+    /// Returns whether a correct replica has used most of the waiter's credit.
+    pub(super) fn needs_credit(&self, step: &Step<'_>) -> bool {
+        self.correct_replica_answers(step, |answer| answer.offers >= RENEWED_AFTER_OFFERS)
+    }
+
+    fn correct_replica_answers(&self, step: &Step<'_>, is_so: impl Fn(&Answer) -> bool) -> bool {
+        let answers = self.answers.values().filter(|answer| is_so(answer));
+        answers.count() >= step.size().weak_quorum()
+    }
+
+    pub(super) fn has_slow_source(&self, step: &Step<'_>) -> bool {
+        step.shared.rtt.is_slow(self.source, step.now)
+    }
+
+    /// Returns whether further answers or contents may make versions ready. Fetches the contents
+    /// that the source has not sent in time.
+    pub(super) fn expects_ready(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> bool {
+        if self.is_answered(step) && !self.candidates.has_unusable(step) {
+            return false;
+        }
+        if self.expects_answers(step, wake) {
+            return true;
+        }
+        let due_at = self.began() + step.timeout();
+        let is_connected = step.shared.rtt.connected().contains(self.source);
+        if is_connected && !self.answers.contains_key(&self.source) && step.now < due_at {
+            wake.at(due_at);
+            return true;
+        }
+        self.candidates.fetch_for_ready(step, wake)
     }
 
     pub(super) fn is_asked(&self) -> bool {
@@ -189,25 +238,14 @@ impl Reading {
             self.candidates.template.clone(),
         );
         let spread = if self.mode.is_take() {
-            step.shared.prefetch.spread(&query, step.now)
+            step.shared.spreads.size(&query, step.now)
         } else {
             1
         };
         self.candidates.order = ReadOrder { start, spread };
         let asked = self.timing.begin(step, self.mode);
-        let mut full = step
-            .shared
-            .rtt
-            .pick(asked.iter().copied(), step.now)
-            .unwrap_or_default();
-        if self.mode == ReadMode::In {
-            let (blocked, rtt) = (&mut step.shared.blocked_takes, &step.shared.rtt);
-            let of_others = blocked
-                .full(&query)
-                .filter(|replica| !rtt.is_slow(*replica, step.now));
-            full = of_others.unwrap_or(full);
-            blocked.add(query, self.request, (step.op_id, full));
-        }
+        let source = step.shared.rtt.pick(asked.iter().copied(), step.now);
+        self.source = source.unwrap_or_default();
         let body = |full| {
             Arc::new(ClientBody::Read(ReadRequest {
                 space: self.candidates.space.clone(),
@@ -219,7 +257,7 @@ impl Reading {
                 full,
             }))
         };
-        let common = body(full);
+        let common = body(self.source);
         // Every replica sends the content, because a whole wait queue would otherwise depend on one
         // replica.
         let bodies = asked.into_iter().map(|to| match self.queued_since {
@@ -227,34 +265,6 @@ impl Reading {
             None => (to, Arc::clone(&common)),
         });
         step.ask_each(self.request, bodies);
-    }
-
-    /// Removes the remaining candidates. Returns them, and when the client asked for them.
-    pub(super) fn take_unused(&mut self) -> (Time, Candidates) {
-        let Candidates {
-            space, template, ..
-        } = &self.candidates;
-        let new = Candidates::new(space.clone(), template.clone(), self.mode.is_take());
-        (
-            self.timing.began(),
-            std::mem::replace(&mut self.candidates, new),
-        )
-    }
-
-    /// Ends the read. Returns its candidates, and when the client asked for them.
-    pub(super) fn into_candidates(self, step: &mut Step<'_>) -> (Time, Candidates) {
-        step.close(self.request);
-        (self.timing.began(), self.candidates)
-    }
-
-    pub(super) fn is_answered_by_all(&self, step: &Step<'_>) -> bool {
-        self.answers.len() == step.size().replicas()
-    }
-
-    /// Returns whether the request belongs to this read: as round 1, as round 2, or as a fetch or
-    /// write-back of a candidate.
-    pub(super) fn owns(&self, request: RequestId) -> bool {
-        request == self.request || self.absence.owns(request) || self.candidates.owns(request)
     }
 
     pub(super) fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) {
@@ -269,9 +279,10 @@ impl Reading {
             }
             ReplyBody::NewEvents if is_round_1 => {
                 self.has_reported.insert(from);
-                self.answers
-                    .entry(from)
-                    .and_modify(|answer| answer.may_change = true);
+                self.answers.entry(from).and_modify(|answer| {
+                    answer.may_change = true;
+                    answer.offers = NOTIFICATIONS_PER_WAITER_MAX;
+                });
             }
             ReplyBody::Refused(refused) if is_round_1 => {
                 let reason = self.refusals.count(from, refused, step.size());
@@ -316,24 +327,19 @@ impl Reading {
         ReadState::Pending
     }
 
-    /// Restarts the read under the same request id, and discards the earlier reports.
-    pub(super) fn start_over(&mut self, step: &mut Step<'_>) {
+    /// Repeats the read of a waiter under the same request id, which renews its credit.
+    pub(super) fn renew(&mut self, step: &mut Step<'_>) {
         self.answers.clear();
-        self.candidates.clear(step);
-        self.absence.close(step);
-        self.absence = Absence::new();
+        self.has_reported = ReplicaSet::default();
         self.timing.start_over(step.now);
-        if self.is_asked {
-            // Only the read of a take starts again, and it always asks all replicas.
-            step.ask_again(self.request, step.everyone())
-        } else {
-            self.ask(step)
-        }
+        step.ask_again(self.request, step.everyone());
     }
 
-    /// Resets the backoff of the read, because an attempt to take a version failed.
-    pub(super) fn retry_soon(&mut self, now: Time) {
-        self.timing.repeat_soon(now);
+    /// Notes that a take has got a version. Resets the backoff of the read, and drops the old
+    /// candidates, which other clients have probably taken.
+    pub(super) fn on_progress(&mut self, step: &mut Step<'_>) {
+        self.timing.repeat_soon(step.now);
+        self.candidates.drop_old(step);
     }
 
     /// Ends the read. If the read waits for matches, also cancels it at the replicas.
@@ -341,7 +347,6 @@ impl Reading {
         if self.mode.waits() && self.is_asked {
             let waiter = self.request;
             step.tell(step.everyone(), ClientBody::Cancel { waiter });
-            step.shared.blocked_takes.cancel(waiter);
         }
         step.close(self.request);
         self.absence.close(step);
@@ -359,6 +364,8 @@ impl Reading {
             return step.accuse(from, "sent more entries than a reply may contain");
         }
         let has_candidates = !candidates.is_empty();
+        let free = candidates.iter().filter(|found| !found.status.is_reserved);
+        let is_full = free.count() >= self.count;
         let empty = check.filter(|_| !has_candidates);
         if self
             .candidates
@@ -375,7 +382,12 @@ impl Reading {
         } else {
             empty.is_none()
         };
-        let answer = Answer { may_change, empty };
+        let answer = Answer {
+            may_change,
+            empty,
+            is_full,
+            offers: 0,
+        };
         self.answers.insert(from, answer);
         if let Some((wait, took)) = self.timing.on_answer(step, from, &self.answers) {
             self.absence.set_timeouts(wait, took);
@@ -383,23 +395,17 @@ impl Reading {
     }
 
     /// Records a version that a replica has reported as a new match.
-    pub(super) fn on_new_match(
-        &mut self,
-        step: &mut Step<'_>,
-        from: ReplicaId,
-        candidate: Candidate,
-    ) {
+    fn on_new_match(&mut self, step: &mut Step<'_>, from: ReplicaId, candidate: Candidate) {
         self.has_reported.insert(from);
+        if let Some(answer) = self.answers.get_mut(&from) {
+            answer.may_change = true;
+            answer.offers = answer.offers.saturating_add(1);
+        }
         if self.candidates.has_too_many_from(from) {
             return;
         }
         let resolve_at = self.timing.on_new_match(step, self.candidates.is_empty());
-        let added = self
-            .candidates
-            .add_reports(step, from, vec![candidate], resolve_at);
-        if let Some(answer) = added.and(self.answers.get_mut(&from)) {
-            answer.may_change = true;
-        }
+        self.candidates.add_offer(step, from, candidate, resolve_at);
     }
 }
 

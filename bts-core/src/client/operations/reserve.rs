@@ -3,8 +3,8 @@
 
 use super::read::{ReadState, Reading};
 use super::{Cancelled, Operation};
+use crate::client::demands::Query;
 use crate::client::op::{Outcome, Reserved, Wanted};
-use crate::client::optimizations::prefetch::Query;
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::ids::ReplicaId;
@@ -36,7 +36,7 @@ impl Reserve {
         };
         let count = wanted.count.clamp(1, mode.candidates_max());
         if wanted.has_lost {
-            step.shared.prefetch.widen(&query, step.now, count);
+            step.shared.spreads.widen(&query, step.now, count);
         }
         Self {
             reading: Reading::unasked(step, query.clone(), mode, count),
@@ -85,7 +85,7 @@ impl Operation for Reserve {
         let is_competing = 2 * found.len() < self.count && self.reading.has_differing_lists(step);
         if is_competing && self.reissues < REISSUES_MAX {
             let listed = self.reading.candidates.views.len();
-            step.shared.prefetch.widen(&self.query, step.now, listed);
+            step.shared.spreads.widen(&self.query, step.now, listed);
             if found.is_empty() {
                 self.reissues += 1;
                 self.reading.reissue(step, self.count);

@@ -1,157 +1,156 @@
-//! `inp`, `in` and swaps. A read finds candidates. The client tries one
-//! candidate at a time until a take wins, so that an operation loses at most one tuple if its
-//! client crashes.
-
-use std::collections::BTreeMap;
+//! `inp`, `in` and swaps. A take gets its versions from its demand. It tries
+//! one version at a time until it wins, so that it loses at most one tuple if its client crashes.
 
 use super::attempt::{AttemptOutcome, TakeAttempt};
 use super::read::{ReadState, Reading};
-use super::take_prefetch::TakePrefetch;
 use super::{Cancelled, Operation};
-use crate::client::candidates::view::Required;
+use crate::client::contents::UnverifiedContent;
+use crate::client::demands::{DemandKey, Query, ReadyVersion};
 use crate::client::op::{Op, Outcome, TakeCallback};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::content::{Attributes, TakeRequest};
 use crate::crypto::sign::SignedBytes;
-use crate::ids::{ReplicaId, SpaceName, VersionId};
-use crate::limits::CANDIDATES_MAX;
-use crate::message::{Candidate, FoundVersion, ReadMode, Refused, Reply};
+use crate::ids::{ReplicaId, ReplicaSet, VersionId};
+use crate::limits::CANDIDATES_PER_TAKE;
+use crate::message::{FoundVersion, ReadMode, Reply};
 use crate::state::State;
-use crate::template::Template;
+use crate::template::{Origin, Provenance, Template};
+use crate::time::Time;
 
 /// An `inp`, `in` or swap.
 #[derive(Debug)]
 pub(super) struct Take {
-    reading: Reading,
     with: TakeCallback,
     stage: Stage,
-    /// The versions for which `f+1` replicas have refused a take request of this operation.
-    refused: BTreeMap<VersionId, Refused>,
+    /// The number of take requests of this operation that `f+1` replicas have refused.
+    refusals: usize,
     /// Whether the operation was cancelled. It still finishes its current attempt.
     is_cancelled: bool,
-    /// Prefetched candidates for this take and later takes. They are only an optimization.
-    prefetch: TakePrefetch,
 }
 
 #[derive(Debug)]
 enum Stage {
-    /// The client looks for a version.
-    Choosing,
+    /// The take waits in the queue of its demand.
+    Queued,
     /// The take request for this version waits to be signed.
-    Signing(Box<TakeRequest>, Box<FoundVersion>),
-    /// The take request for this version was sent, so it may win.
-    Taking(Box<TakeAttempt>, Box<FoundVersion>),
-    /// The callback declined the tuple. Before the operation returns the tuple, an `rdp` checks
+    Signing(Box<(TakeRequest, ReadyVersion)>, Box<FoundVersion>),
+    /// The take request was sent, so it may win. The client saw the version at this time.
+    Taking(Box<TakeAttempt>, Box<FoundVersion>, Time),
+    /// The callback declined this version. Before the operation returns the tuple, an `rdp` checks
     /// that the tuple is present.
-    Declining(Box<Reading>),
+    Declining(Box<Reading>, VersionId),
 }
 
 impl Take {
     pub(super) fn begin(
         step: &mut Step<'_>,
-        space: SpaceName,
-        template: Template,
-        wait: bool,
+        query: Query,
+        waits: bool,
         with: TakeCallback,
+        invoked_at: Time,
     ) -> Self {
-        let mode = if wait { ReadMode::In } else { ReadMode::Inp };
-        let (reading, prefetch) = TakePrefetch::begin_reading(step, space, template, mode);
-        Self {
-            reading,
-            with,
-            stage: Stage::Choosing,
-            refused: BTreeMap::new(),
-            is_cancelled: false,
-            prefetch,
-        }
-    }
-
-    fn is_swap(&self) -> bool {
-        matches!(self.with, TakeCallback::Swap(_))
-    }
-
-    /// A replica that has no capacity to store a version votes for a take of the version, but not
-    /// for a swap.
-    fn required(&self) -> Required {
-        match self.with {
-            TakeCallback::Check(_) => Required::NotTaken,
-            TakeCallback::Swap(_) => Required::Present,
-        }
-    }
-
-    /// Continues the read, because there is no candidate that the client could take.
-    fn continue_reading(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
-        if self.reading.is_crowded_out(step) {
-            self.reading.reissue(step, CANDIDATES_MAX);
-        }
-        let outcome = match self.reading.advance(step, wake) {
-            ReadState::Refused(refused) => Outcome::Refused(refused),
-            ReadState::Absent => Outcome::None,
-            ReadState::Pending => return None,
+        let key = DemandKey {
+            waits,
+            is_swap: matches!(with, TakeCallback::Swap(_)),
+            query,
         };
-        self.finish(step, outcome)
+        let timeout = step.timeout();
+        let demand = step.shared.demands.join(step.op_id, key, step.now);
+        demand.on_invoked(invoked_at, step.now, timeout);
+        demand.enqueue(step.op_id, step.now);
+        Self {
+            with,
+            stage: Stage::Queued,
+            refusals: 0,
+            is_cancelled: false,
+        }
+    }
+
+    /// Returns a version, if it is this take's turn, and its request fits into the window.
+    fn next_version(&self, step: &mut Step<'_>) -> Option<ReadyVersion> {
+        let demand = step.shared.demands.of(step.op_id)?;
+        let has_turn = demand.first_take() == Some(step.op_id) && !demand.stock.is_empty();
+        if !has_turn || !step.acquire_slot() {
+            return None;
+        }
+        let timeout = step.timeout();
+        let shared = &mut *step.shared;
+        let demand = shared.demands.change(step.op_id);
+        let (version, waited) = demand.serve(step.now, timeout, &shared.taken_versions)?;
+        step.report_queued(waited);
+        Some(version)
+    }
+
+    fn enqueue(&mut self, step: &mut Step<'_>) {
+        self.stage = Stage::Queued;
+        let demand = step.shared.demands.change(step.op_id);
+        demand.enqueue(step.op_id, step.now);
     }
 
     /// Begins to take a version. Returns an outcome if the operation ends instead.
-    fn try_take(&mut self, step: &mut Step<'_>, choice: FoundVersion) -> Option<Outcome> {
-        if let Some(refused) = self.refused.get(&choice.id) {
-            return Some(Outcome::Refused(refused.clone()));
-        }
+    fn try_take(&mut self, step: &mut Step<'_>, version: ReadyVersion) -> Option<Outcome> {
+        let choice = version.found();
         let accepted = match &mut self.with {
             TakeCallback::Check(accepts) => accepts(&choice).then_some(None),
             TakeCallback::Swap(swap) => swap(&choice).map(Some),
         };
         let Some(replacement) = accepted else {
-            self.decline(step, &choice);
+            self.decline(step, choice);
             return None;
         };
         match step.begin_take(choice.id.clone(), choice.hash, replacement) {
-            Ok(take) => self.stage = Stage::Signing(Box::new(take), Box::new(choice)),
+            Ok(take) => self.stage = Stage::Signing(Box::new((take, version)), Box::new(choice)),
             Err(malformed) => return Some(Outcome::Malformed(malformed.to_string())),
         }
         None
     }
 
-    /// Begins an `rdp` for equal tuples. Replies to an `rdp` wait for the disk, so they prove that
-    /// the tuple was present. Replies to the `Read` of a take are only hints, because a power
-    /// failure may still erase the entry.
-    fn decline(&mut self, step: &mut Step<'_>, choice: &FoundVersion) {
+    /// Begins an `rdp` of the declined tuple. Replies to an `rdp` wait for the disk, so they prove
+    /// that the tuple was present. The version may have come from the stock, or from replies that
+    /// are only hints, because a power failure may still erase the entry.
+    fn decline(&mut self, step: &mut Step<'_>, choice: FoundVersion) {
+        step.lend(&choice.id);
+        let scope = choice.state().scope();
+        let entry = Origin::Entry(Box::new(choice.id.at(0)));
+        let template = Template::from(choice.tuple).with_scope(scope);
         let space = choice.id.space().clone();
-        let template = Template::from(choice.tuple.clone()).with_scope(choice.state().scope());
-        let reading = Reading::begin(step, space, template, ReadMode::Rdp);
-        self.stage = Stage::Declining(Box::new(reading));
+        let reading = Reading::begin(step, space, template.with_origin(entry), ReadMode::Rdp);
+        self.stage = Stage::Declining(Box::new(reading), choice.id);
     }
 
     fn on_attempt_ended(&mut self, step: &mut Step<'_>, end: AttemptOutcome) -> Option<Outcome> {
-        let Stage::Taking(attempt, choice) = std::mem::replace(&mut self.stage, Stage::Choosing)
-        else {
+        let stage = std::mem::replace(&mut self.stage, Stage::Queued);
+        let Stage::Taking(attempt, choice, seen_at) = stage else {
             return None;
         };
-        let id = &choice.id;
-        if !matches!(end, AttemptOutcome::Won { .. }) {
-            self.prefetch.on_failed(step, id);
-        }
         match end {
             AttemptOutcome::Won { at_once } => {
-                return self.on_won(step, &attempt, *choice, at_once);
+                return Some(self.on_won(step, &attempt, *choice, at_once));
             }
-            // Competitors probably want the other candidates too.
-            AttemptOutcome::Lost if is_ranked(&choice) && !self.is_cancelled => {
-                self.prefetch.widen(step);
-                let count = step.shared.options.candidates.into();
-                self.reading.reissue(step, count);
-                self.reading.candidates.drop_removed(step, id);
+            AttemptOutcome::Lost => {
+                let shared = &mut *step.shared;
+                shared.taken_versions.on_lost(&choice.id);
+                let demand = shared.demands.change(step.op_id);
+                demand.on_lost(seen_at, step.now);
+                if is_ranked(&choice) {
+                    // Competitors probably want the next versions too.
+                    shared.spreads.widen(&demand.key.query, step.now, 1);
+                }
             }
-            AttemptOutcome::Lost => self.reading.candidates.drop_removed(step, id),
             AttemptOutcome::Refused(refused) => {
-                self.refused.insert(id.clone(), refused);
+                // The refusal may concern only this version, so the take tries the others of its read.
+                self.refusals += 1;
+                let has_others = !step.shared.demands.change(step.op_id).stock.is_empty();
+                if !has_others || self.refusals >= CANDIDATES_PER_TAKE {
+                    return Some(Outcome::Refused(refused));
+                }
             }
         }
         if self.is_cancelled {
             return Some(Outcome::Unknown);
         }
-        self.reading.retry_soon(step.now);
+        self.enqueue(step);
         None
     }
 
@@ -161,33 +160,52 @@ impl Take {
         attempt: &TakeAttempt,
         choice: FoundVersion,
         at_once: bool,
-    ) -> Option<Outcome> {
-        if !self.is_cancelled {
-            let unused = self.reading.take_unused();
-            // If other clients competed for the version, this client leaves the replacement to
-            // them. The replacement of a ranked version is not kept either, because it would
-            // overtake the other matches.
-            let keeps_replacement = at_once && !is_ranked(&choice);
-            self.prefetch
-                .on_won(step, unused, attempt, keeps_replacement);
+    ) -> Outcome {
+        // If other clients competed for the version, this client leaves the replacement to them. The
+        // replacement of a ranked version is not kept either, because it would overtake the other
+        // matches.
+        let keeps_replacement = at_once && !is_ranked(&choice);
+        let replacement = own_replacement(step, attempt).filter(|_| keeps_replacement);
+        let demand = step.shared.demands.change(step.op_id);
+        demand.on_won(step.now);
+        if let Some(replacement) = replacement {
+            demand.on_replaced(replacement, step.now);
         }
+        step.shared.spreads.on_won(&demand.key.query);
         let hash = attempt.replacement_hash();
         let outcome = match State::of(attempt.take().replacement_attributes()) {
             State::Claimed { .. } => Outcome::Claimed(choice, hash),
-            _ if self.is_swap() => Outcome::Swapped(choice, hash),
+            _ if demand.key.is_swap => Outcome::Swapped(choice, hash),
             _ => Outcome::Taken(choice),
         };
         if self.is_cancelled {
             step.shared.background.extend(Op::put_back(outcome.clone()));
         }
-        self.finish(step, outcome)
+        outcome
     }
 
-    fn finish(&mut self, step: &mut Step<'_>, outcome: Outcome) -> Option<Outcome> {
-        if !self.is_cancelled {
-            self.reading.close(step);
+    /// Continues the `rdp` of a declined tuple. Queues the take again if the tuple is gone.
+    fn continue_declining(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
+        let Stage::Declining(reading, declined) = &mut self.stage else {
+            return None;
+        };
+        let found = reading.candidates.first_present(step, wake);
+        let outcome = match found {
+            Some(found) => Some(Outcome::Declined(found)),
+            None => match reading.advance(step, wake) {
+                ReadState::Pending => return None,
+                ReadState::Refused(refused) => Some(Outcome::Refused(refused)),
+                ReadState::Absent => None,
+            },
+        };
+        reading.close(step);
+        step.shared.taken_versions.end_loan(declined);
+        match &outcome {
+            Some(Outcome::Declined(found)) => step.lend(&found.id),
+            Some(_) => {}
+            None => self.enqueue(step),
         }
-        Some(outcome)
+        outcome
     }
 }
 
@@ -195,117 +213,97 @@ fn is_ranked(found: &FoundVersion) -> bool {
     Attributes::rank_of(found.attributes.as_ref()).is_some()
 }
 
+/// Returns the replacement of a swap, if it matches, has no rank, and this client may take it. Each
+/// replica holds the replacement as soon as it has applied the swap.
+fn own_replacement(step: &Step<'_>, attempt: &TakeAttempt) -> Option<ReadyVersion> {
+    let take = attempt.take();
+    let replacement = take.replacement.as_ref()?;
+    let attributes = replacement.attributes.as_ref();
+    let (_, template) = &step.shared.demands.of(step.op_id)?.key.query;
+    let (id, me) = (take.id.next(), step.shared.me.key);
+    let policy = step.shared.options.configuration.policy();
+    let is_usable = template.selects(
+        &replacement.tuple,
+        &Provenance::new(id.clone(), me, attributes),
+    ) && Attributes::rank_of(attributes).is_none()
+        && policy.may_take(&me, id.space(), attributes);
+    is_usable.then(|| ReadyVersion {
+        id,
+        hash: attempt.replacement_hash(),
+        content: UnverifiedContent::of_replacement(me, replacement),
+        partial_content: None,
+        missing_at: ReplicaSet::default(),
+        seen_at: step.now,
+        is_offer: false,
+    })
+}
+
 impl Operation for Take {
-    /// Sends the signed take request, unless the version has been removed meanwhile.
     fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
-        let (take, choice) = match std::mem::replace(&mut self.stage, Stage::Choosing) {
-            Stage::Signing(take, choice) => (take, choice),
+        let (signing, choice) = match std::mem::replace(&mut self.stage, Stage::Queued) {
+            Stage::Signing(signing, choice) => (signing, choice),
             other => return self.stage = other,
         };
-        let Some(view) = self.reading.candidates.views.get(&choice.id) else {
-            return step.end_take(&take);
-        };
-        let holders: Vec<_> = view.holders(choice.hash).collect();
-        let content = view.contents.get(&choice.hash).cloned();
-        let attempt = TakeAttempt::begin(step, *take, signed, content, &holders);
-        self.stage = Stage::Taking(Box::new(attempt), choice);
-        self.prefetch.on_sent(step);
+        let (take, version) = *signing;
+        let is_holder = |replica: &ReplicaId| !version.missing_at.contains(*replica);
+        let holders: Vec<_> = step.everyone().filter(is_holder).collect();
+        let attempt = TakeAttempt::begin(step, take, signed, Some(version.content), &holders);
+        self.stage = Stage::Taking(Box::new(attempt), choice, version.seen_at);
     }
 
     fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
-        if self.prefetch.owns(reply.request) {
-            self.prefetch.on_reply(step, from, reply);
-            return None;
-        }
         match &mut self.stage {
-            Stage::Taking(attempt, _) if attempt.owns(reply.request) => {
+            Stage::Taking(attempt, ..) if attempt.owns(reply.request) => {
                 let end = attempt.on_reply(step, from, reply.body)?;
                 return self.on_attempt_ended(step, end);
             }
-            Stage::Declining(reading) if reading.owns(reply.request) => {
-                reading.on_reply(step, from, reply);
-            }
-            Stage::Choosing | Stage::Signing(..) | Stage::Taking(..) | Stage::Declining(_) => {
-                self.reading.on_reply(step, from, reply);
-            }
+            Stage::Declining(reading, _) => reading.on_reply(step, from, reply),
+            Stage::Queued | Stage::Signing(..) | Stage::Taking(..) => {}
         }
         None
     }
 
     fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
-        loop {
-            match &mut self.stage {
-                Stage::Signing(..) => return None,
-                Stage::Taking(attempt, _) => {
-                    attempt.advance(step, wake);
-                    return None;
+        match &mut self.stage {
+            Stage::Queued => {
+                if let Some(outcome) = step.shared.demands.outcome_of(step.op_id) {
+                    return Some(outcome);
                 }
-                Stage::Declining(reading) => {
-                    if let Some(found) = reading.candidates.first_present(step, wake) {
-                        return self.finish(step, Outcome::Declined(found));
-                    }
-                    match reading.advance(step, wake) {
-                        ReadState::Pending => return None,
-                        ReadState::Refused(refused) => {
-                            return self.finish(step, Outcome::Refused(refused));
-                        }
-                        ReadState::Absent => {}
-                    }
-                    reading.close(step);
-                    self.stage = Stage::Choosing;
-                    self.reading.start_over(step);
-                }
-                Stage::Choosing => {
-                    let required = self.required();
-                    let candidates = &mut self.reading.candidates;
-                    let Some(choice) = candidates.choose(step, required, &self.refused, wake)
-                    else {
-                        return self.continue_reading(step, wake);
-                    };
-                    if let Some(outcome) = self.try_take(step, choice) {
-                        return self.finish(step, outcome);
-                    }
-                }
+                let version = self.next_version(step)?;
+                let outcome = self.try_take(step, version);
+                outcome.or_else(|| self.continue_declining(step, wake))
             }
-        }
-    }
-
-    fn is_choosing(&self) -> bool {
-        matches!(self.stage, Stage::Choosing)
-    }
-
-    fn on_offers(&mut self, step: &mut Step<'_>, offers: Vec<(ReplicaId, Candidate)>) {
-        for (from, offer) in offers {
-            self.reading.on_new_match(step, from, offer);
+            Stage::Signing(..) => None,
+            Stage::Taking(attempt, ..) => {
+                attempt.advance(step, wake);
+                None
+            }
+            Stage::Declining(..) => self.continue_declining(step, wake),
         }
     }
 
     fn restart(&mut self, step: &mut Step<'_>) {
-        self.prefetch.restart();
-        self.refused.clear();
-        self.reading.restart(step);
-        if self.is_cancelled {
-            self.reading.close(step);
-        }
         match &mut self.stage {
-            Stage::Signing(..) => {}
-            Stage::Taking(attempt, _) => attempt.restart(step),
-            Stage::Choosing | Stage::Declining(_) => self.stage = Stage::Choosing,
+            Stage::Queued | Stage::Signing(..) => {}
+            Stage::Taking(attempt, ..) => attempt.restart(step),
+            Stage::Declining(reading, _) => reading.restart(step),
         }
     }
 
     fn abandon_if_old(&mut self, step: &mut Step<'_>) -> bool {
-        matches!(&self.stage, Stage::Taking(attempt, _) if attempt.abandon_if_old(step))
+        matches!(&self.stage, Stage::Taking(attempt, ..) if attempt.abandon_if_old(step))
     }
 
     fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
-        self.reading.close(step);
         self.is_cancelled = true;
         match &mut self.stage {
-            Stage::Choosing => {}
-            Stage::Signing(take, _) => step.end_take(take),
+            Stage::Queued => {}
+            Stage::Signing(signing, _) => step.end_take(&signing.0),
             Stage::Taking(..) => return Cancelled::Detached(Outcome::Unknown),
-            Stage::Declining(reading) => reading.close(step),
+            Stage::Declining(reading, declined) => {
+                reading.close(step);
+                step.shared.taken_versions.end_loan(declined);
+            }
         }
         Cancelled::Ended(Outcome::Cancelled)
     }

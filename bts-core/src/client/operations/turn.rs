@@ -1,8 +1,6 @@
 //! Joins the wait queue of a key. This operation is the read phase of a blocking swap. The
 //! caller then replaces the version with a compare-and-swap.
 
-use std::collections::BTreeMap;
-
 use super::read::{ReadState, Reading};
 use super::{Cancelled, Operation};
 use crate::client::candidates::view::Required;
@@ -61,7 +59,7 @@ impl Operation for Turn {
             match self
                 .reading
                 .candidates
-                .choose(step, Required::Present, &BTreeMap::new(), wake)
+                .choose(step, Required::Present, wake)
             {
                 Some(found) if self.is_wanted(&found.id) => {
                     let (tuple, attributes) = (found.tuple, found.attributes);

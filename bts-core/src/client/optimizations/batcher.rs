@@ -20,6 +20,8 @@ const DELAY_MAX: Span = Span::from_millis(100);
 #[derive(Debug, Default)]
 pub(in crate::client) struct Batcher {
     unsigned: Vec<(OperationId, Kind, Vec<u8>)>,
+    /// The operations of these messages.
+    signing: BTreeSet<OperationId>,
     /// Operations with messages to be signed or sent.
     operations: BTreeSet<OperationId>,
     /// The requests that these messages open.
@@ -57,6 +59,7 @@ impl Batcher {
         payload: Vec<u8>,
     ) {
         self.add(op_id, now);
+        self.signing.insert(op_id);
         self.unsigned.push((op_id, kind, payload));
     }
 
@@ -68,7 +71,13 @@ impl Batcher {
         !self.unsigned.is_empty()
     }
 
+    /// Returns whether a message of this operation waits to be signed.
+    pub(in crate::client) fn is_signing(&self, op_id: OperationId) -> bool {
+        self.signing.contains(&op_id)
+    }
+
     pub(in crate::client) fn take_unsigned(&mut self) -> Vec<(OperationId, Kind, Vec<u8>)> {
+        self.signing.clear();
         std::mem::take(&mut self.unsigned)
     }
 

@@ -11,14 +11,19 @@ use crate::time::{Estimate, Span, Time, WindowedMin};
 /// Minimum and maximum time to wait for stragglers after a quorum has answered.
 const STRAGGLER_WAIT_MIN: Span = Span::from_millis(1);
 const STRAGGLER_WAIT_MAX: Span = Span::from_millis(250);
-/// Upper bound on [`RttEstimates::timeout`], and on each RTT that enters an estimate.
-const TIMEOUT_MAX: Span = Span::from_millis(2_000);
+/// An RTT enters an estimate with at most this value, or twice the timeout of its request. The
+/// estimates therefore follow a slow cluster within a few round trips, but not a single outage.
+const SAMPLE_LIMIT_MIN: Span = Span::from_millis(2_000);
+/// Upper bound on [`RttEstimates::timeout`].
+const TIMEOUT_MAX: Span = Span::from_millis(30_000);
 /// Time after which a minimum RTT expires, because the route may have changed.
 const MIN_RTT_LIFETIME: Span = Span::from_millis(30_000);
 
 /// The RTT estimates of all replicas, and the set of slow replicas.
 #[derive(Debug, Default)]
 pub(in crate::client) struct RttEstimates {
+    quorum: usize,
+    of_quorum: QuorumRtt,
     connected: ReplicaSet,
     /// The replicas whose replies to reads are often late.
     slow: SlowReplicas,
@@ -27,6 +32,15 @@ pub(in crate::client) struct RttEstimates {
     picks: u16,
     /// Number of thrifty reads so far, which determines the quorum of the next thrifty read.
     thrifty_reads: usize,
+}
+
+/// The `q`-th smallest estimates, which `f` replicas cannot inflate. They are zero until a quorum
+/// has answered.
+#[derive(Debug, Default)]
+struct QuorumRtt {
+    timeout: Span,
+    queueing: Span,
+    min_rtt: Span,
 }
 
 /// The RTT estimate of a replica.
@@ -38,6 +52,7 @@ struct ReplicaRtt {
     kinds: [KindRtt; 2],
     /// The queueing delay at the replica: the mean RTT minus the minimum RTT.
     queueing: Span,
+    min_rtt: Span,
 }
 
 /// The RTT estimate for one kind of request.
@@ -60,6 +75,13 @@ pub(in crate::client) struct LeftOut {
 }
 
 impl RttEstimates {
+    pub(in crate::client) fn new(quorum: usize) -> Self {
+        Self {
+            quorum,
+            ..Self::default()
+        }
+    }
+
     /// Notes that a replica is connected. It no longer counts as slow.
     pub(in crate::client) fn on_connected(&mut self, replica: ReplicaId) {
         self.connected.insert(replica);
@@ -82,36 +104,48 @@ impl RttEstimates {
     pub(in crate::client) fn on_answer(&mut self, replica: ReplicaId, asked: Asked, now: Time) {
         let rtt = now.since(asked.at);
         let estimate = self.replicas.entry(replica).or_default();
-        estimate.rtt.note(rtt.min(TIMEOUT_MAX));
+        let limit = SAMPLE_LIMIT_MIN.max(asked.timeout.times(2));
+        estimate.rtt.note(rtt.min(limit));
         // A longer RTT does not indicate queueing: the replica was disconnected, or had to prepare
         // the answer.
-        if rtt < TIMEOUT_MAX {
+        if rtt < limit {
             let [at_once, with_sync] = &mut estimate.kinds;
             let kind = if asked.may_sync { with_sync } else { at_once };
             kind.rtt.note(rtt);
             kind.min_rtt.note(rtt, now, MIN_RTT_LIFETIME);
             estimate.queueing = kind.rtt.mean().less(kind.min_rtt.get());
+            estimate.min_rtt = kind.min_rtt.get();
         }
+        let all = |value: fn(&ReplicaRtt) -> Span| {
+            let mut all: Vec<_> = self.replicas.values().map(value).collect();
+            all.sort_unstable();
+            all.get(self.quorum - 1).copied().unwrap_or_default()
+        };
+        self.of_quorum = QuorumRtt {
+            timeout: all(|estimate| estimate.rtt.bound()).min(TIMEOUT_MAX),
+            queueing: all(|estimate| estimate.queueing),
+            min_rtt: all(|estimate| estimate.min_rtt),
+        };
     }
 
-    /// Returns the time within which `count` replicas usually answer. An earlier retransmission
-    /// would only add load.
-    pub(in crate::client) fn timeout(&self, count: usize) -> Span {
-        let bound = self.nth(count, |estimate| estimate.rtt.bound());
-        bound.min(TIMEOUT_MAX)
+    /// Returns the time within which a quorum usually answers. An earlier retransmission would only
+    /// add load.
+    pub(in crate::client) fn timeout(&self) -> Span {
+        self.of_quorum.timeout
     }
 
-    /// Returns how long a request waits in the queues until `count` replicas have answered.
-    pub(in crate::client) fn queueing(&self, count: usize) -> Span {
-        self.nth(count, |estimate| estimate.queueing)
+    /// Returns how long a request waits in the queues until a quorum has answered.
+    pub(in crate::client) fn queueing(&self) -> Span {
+        self.of_quorum.queueing
     }
 
-    /// Returns the `count`-th smallest value, or zero if there are fewer.
-    fn nth(&self, count: usize, value: impl Fn(&ReplicaRtt) -> Span) -> Span {
-        let mut all: Vec<_> = self.replicas.values().map(value).collect();
-        all.sort_unstable();
-        let last = count.checked_sub(1).and_then(|last| all.get(last));
-        last.copied().unwrap_or_default()
+    /// Returns how long a quorum takes to answer without queueing.
+    pub(in crate::client) fn min_rtt(&self) -> Span {
+        self.of_quorum.min_rtt
+    }
+
+    pub(in crate::client) fn connected(&self) -> ReplicaSet {
+        self.connected
     }
 
     /// Returns whether a replica is slow or disconnected.

@@ -10,8 +10,10 @@ const TIME_PER_TAKE: Span = Span::from_micros(500);
 /// Limit on the time for all undecided take requests, because malicious clients can leave many
 /// undecided.
 const TIME_OF_TAKES_MAX: Span = Span::from_millis(1_000);
-/// Limit on a replica's measured queueing delay, because its process may just have been suspended.
-const BEHIND_MAX: Span = Span::from_millis(2_000);
+/// The measured queueing delay counts in full up to this limit. Beyond it, the delay counts only as
+/// far as it has persisted while the replica ran, because its process may just have been suspended.
+const BEHIND_AT_ONCE_MAX: Span = Span::from_millis(2_000);
+const BEHIND_MAX: Span = Span::from_millis(30_000);
 /// Number of queues that the messages of a ballot pass through in sequence. The queues of peers are
 /// probably as long as this replica's.
 pub(in crate::replica) const QUEUES_IN_A_ROW: u64 = 3;
@@ -19,6 +21,8 @@ pub(in crate::replica) const QUEUES_IN_A_ROW: u64 = 3;
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Backlog {
     /// How long the messages of peers wait before this replica handles them.
+    measured: Span,
+    /// The part of `measured` that counts.
     behind: Span,
     /// The highest recent backlog. Decays by half of the elapsed time, because queues fill and
     /// drain in waves.
@@ -30,12 +34,17 @@ pub(in crate::replica) struct Backlog {
 
 impl Backlog {
     pub(in crate::replica) fn advance(&mut self, now: Time) {
+        let ran = now.since(self.now).min(BEHIND_AT_ONCE_MAX);
+        if self.measured > BEHIND_AT_ONCE_MAX {
+            self.behind = self.measured.min(self.behind.plus(ran));
+        }
         let faded = Span::from_micros(now.since(self.now).as_micros().div_ceil(2));
         (self.peak, self.now) = (self.peak.less(faded).max(self.current()), now);
     }
 
     pub(in crate::replica) fn set_behind(&mut self, behind: Span) {
-        self.behind = behind.min(BEHIND_MAX);
+        self.measured = behind.min(BEHIND_MAX);
+        self.behind = self.measured.min(self.behind.max(BEHIND_AT_ONCE_MAX));
     }
 
     /// Returns how long the messages of peers wait here now.

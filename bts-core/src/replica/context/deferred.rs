@@ -39,6 +39,25 @@ pub(in crate::replica) struct PageRequest {
     pub(in crate::replica) after: Option<Digest>,
     /// The last record that was logged when the request arrived.
     pub(in crate::replica) arrived: Lsn,
+    /// Whether the page has only the contents that have a rank.
+    pub(in crate::replica) omits_contents: bool,
+}
+
+impl PageRequest {
+    pub(in crate::replica) fn new(
+        ctx: &Context,
+        space: SpaceName,
+        template: Template,
+        after: Option<Digest>,
+    ) -> Self {
+        Self {
+            space,
+            template,
+            after,
+            arrived: ctx.kernel.last_lsn(),
+            omits_contents: false,
+        }
+    }
 }
 
 /// A message that the replica handles again later.

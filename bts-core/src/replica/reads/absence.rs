@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::Readers;
+use super::admission::waiting_limit;
 use super::journal::Journal;
 use crate::content::{Attributes, TakeRequest};
 use crate::ids::{
@@ -22,8 +23,8 @@ use crate::verified::Verified;
 const EXPEDITE_SCAN_MAX: usize = 32;
 
 /// The absence checks of all clients, with FIFO eviction, because clients never release a check.
-/// Checks use only the memory that the waiters of their client key leave free. A new check or
-/// waiter evicts the oldest checks of the client key.
+/// Checks use the memory that the waiters of their client key leave free, which is at least a fixed
+/// share. A new check or waiter evicts the oldest checks of the client key.
 #[derive(Debug, Default)]
 pub(super) struct AbsenceChecks {
     all: BTreeMap<(PublicKey, AbsenceCheckId), AbsenceCheck>,
@@ -60,10 +61,13 @@ impl Readers {
             is_take: read.mode.is_take(),
             since: Some(ctx.kernel.last_lsn()),
         };
-        // Without an absence check, the client has to ask again.
         let check = self
             .checks
             .begin(from.key, check, self.free_bytes_for_checks(ctx, &from.key));
+        if check.is_none() {
+            let limit = ctx.options.limits.waiting_bytes_per_client;
+            return ctx.refuse(from, request, waiting_limit(limit));
+        }
         let candidates = Vec::new();
         ctx.reply(from, request, ReplyBody::Found { candidates, check });
     }

@@ -5,11 +5,17 @@ use super::index::Viewer;
 use super::waiters::{Waiter, WaiterKind};
 use crate::ids::{ClientId, RequestId, SpaceName};
 use crate::limits::WAITING_SHAPES_PER_CLIENT_MAX;
-use crate::message::{ReadRequest, Refused};
+use crate::message::Refused;
 use crate::replica::context::Context;
 use crate::replica::quota::charge_of_template;
 use crate::template::Template;
 use crate::tuple::TupleError;
+
+/// Waiters leave this fraction of the limit of their client key to absence checks.
+const CHECKS_FRACTION: usize = 8;
+/// The waiters of a session may use this many times the bytes that their client key has left, so that
+/// each further session finds free bytes (the dynamic threshold of Choudhury and Hahne, 1998).
+const SESSION_FACTOR: usize = 7;
 
 impl Readers {
     /// Checks the template, and whether the policy lets the client read the space, or take from it.
@@ -30,23 +36,6 @@ impl Readers {
         })
     }
 
-    /// Checks a read. For a blocking read, also checks the limits on waiters.
-    pub(super) fn admit_read(
-        &self,
-        ctx: &Context,
-        from: &ClientId,
-        request: RequestId,
-        read: &ReadRequest,
-    ) -> Result<Viewer, Refused> {
-        let viewer = self.admit(ctx, from, &read.space, &read.template, read.mode.is_take())?;
-        if !read.mode.waits() {
-            return Ok(viewer);
-        }
-        let kind = WaiterKind::of(read.mode);
-        self.check_waiter_limits(ctx, *from, request, &read.space, &read.template, kind)
-            .map_or(Ok(viewer), Err)
-    }
-
     /// Returns a refusal if this waiter would exceed a limit.
     pub(super) fn check_waiter_limits(
         &self,
@@ -60,12 +49,12 @@ impl Readers {
         let waiters = &self.waiters;
         let limit = ctx.options.limits.waiting_bytes_per_client;
         let before = waiters.get(&(from, request)).map_or(0, Waiter::bytes);
-        let after = charge_of_template(template);
-        let others = self.memory.of(&from.key) - before;
-        if after > before && others + after > limit {
-            let why =
-                format!("the blocked operations of each client key may use at most {limit} bytes");
-            return Some(Refused::Limit(why));
+        let added = charge_of_template(template).saturating_sub(before);
+        let of_session = self.memory_of_sessions.of(&from);
+        let left = (limit - limit / CHECKS_FRACTION).checked_sub(self.memory.of(&from.key) + added);
+        let fits = left.is_some_and(|left| of_session <= left.saturating_mul(SESSION_FACTOR));
+        if added > 0 && !fits {
+            return Some(waiting_limit(limit));
         }
         let is_allowed = waiters.allows_shape(&from.key, space, template, kind);
         (!is_allowed).then(|| {
@@ -75,4 +64,12 @@ impl Readers {
             ))
         })
     }
+}
+
+/// Returns the refusal of a waiter or an absence check that does not fit into this limit.
+pub(super) fn waiting_limit(limit: usize) -> Refused {
+    Refused::Limit(format!(
+        "too many blocked operations: those of each client key may use at most {limit} bytes \
+         (the setting `waiting_bytes_per_client` of the replicas)"
+    ))
 }

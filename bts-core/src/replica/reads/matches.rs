@@ -5,15 +5,17 @@ use std::ops::ControlFlow;
 use super::Readers;
 use super::absence::{expedite_swap, undecided_swap};
 use super::index::Viewer;
-use super::waiters::{Waiter, WaiterKind};
+use super::waiters::{Waiter, WaiterKey, WaiterKind};
 use crate::codec;
 use crate::counters;
 use crate::ids::{ClientId, ContentHash, Lsn, RequestId, VersionId};
-use crate::limits::{GROUPS_PER_PAGE_ENTRY, NOTIFICATIONS_PER_WAITER_MAX, SPREAD_MAX};
+use crate::limits::{
+    CANDIDATES_PER_TAKE, GROUPS_PER_PAGE_ENTRY, NOTIFICATIONS_PER_WAITER_MAX, SPREAD_MAX,
+};
 use crate::message::{
     Candidate, ClientBody, CountPage, CountRequest, ReadMode, ReadRequest, ReplyBody, VersionStatus,
 };
-use crate::rank::ReadOrder;
+use crate::rank::{ReadOrder, tier_of};
 use crate::replica::context::{Context, Deferred, Need, PageRequest};
 use crate::replica::kernel::MatchReply;
 
@@ -37,7 +39,7 @@ impl Readers {
     /// Replies with the uncontested versions that match. Registers an `rd` or `in` as a
     /// waiter. If an `rdp` or `inp` finds no such version, begins an absence check. Defers the
     /// request instead if a contested version or the replacement of an undecided swap matches
-    /// (R-4.2d).
+    /// (R-4.2d). Beyond the limits on waiters, answers only with present versions.
     pub(super) fn answer_read(
         &mut self,
         ctx: &mut Context,
@@ -51,7 +53,7 @@ impl Readers {
             contested,
         } = self.matches(ctx, &from, viewer, &read);
         if read.mode.is_take() {
-            self.reserve_found(ctx, &from, read.mode, &named);
+            self.reserve_found(ctx, (from, request), read.mode, &named);
         }
         let is_queued = read.mode == ReadMode::In && read.space.holds_keys();
         if is_queued {
@@ -81,9 +83,17 @@ impl Readers {
                 None => self.answer_empty(ctx, from, request, read),
             };
         }
-        let candidates = self.candidates(ctx, &from, named.into_iter().map(|(_, c)| c), full);
         let mode = read.mode;
-        if mode.waits() {
+        let kind = WaiterKind::of(mode);
+        let check =
+            || self.check_waiter_limits(ctx, from, request, &read.space, &read.template, kind);
+        let over_limit = mode.waits().then(check).flatten();
+        let may_wait = mode.waits() && over_limit.is_none();
+        if let Some(refused) = over_limit.filter(|_| named.is_empty()) {
+            return ctx.refuse(from, request, refused);
+        }
+        let candidates = self.candidates(ctx, &from, named.into_iter().map(|(_, c)| c), full);
+        if may_wait {
             let credit = match mode {
                 // A waiter that ignores its offer leaves the wait queue, until its client asks
                 // again.
@@ -91,10 +101,15 @@ impl Readers {
                 ReadMode::Reserve => limit_of(&read) as u32,
                 _ => NOTIFICATIONS_PER_WAITER_MAX,
             };
+            let run = match mode {
+                ReadMode::In => limit_of(&read).div_ceil(CANDIDATES_PER_TAKE) as u64,
+                _ => 1,
+            };
             let waiter = Waiter {
+                run,
                 space: read.space,
                 template: read.template,
-                kind: WaiterKind::of(mode),
+                kind,
                 mode,
                 full,
                 credit,
@@ -104,6 +119,20 @@ impl Readers {
         }
         ctx.kernel
             .send_matches((from, request), mode, MatchReply::Found(candidates));
+    }
+
+    /// Returns whether [`answer_read`](Self::answer_read) finds a free version without an index.
+    pub(super) fn has_early_match(
+        &self,
+        ctx: &mut Context,
+        from: &ClientId,
+        viewer: &Viewer,
+        read: &ReadRequest,
+    ) -> bool {
+        let named = self.matches(ctx, from, viewer, read).named;
+        named
+            .iter()
+            .any(|(preference, _)| *preference == Preference::Free)
     }
 
     /// Sends one page of all versions that match. The page waits for undecided swaps whose
@@ -117,7 +146,7 @@ impl Readers {
         viewer: &Viewer,
         listing: PageRequest,
     ) {
-        let (space, template, after) = (&listing.space, &listing.template, listing.after);
+        let (space, template) = (&listing.space, &listing.template);
         let swap = undecided_swap(ctx, &from, space, template, false, listing.arrived);
         if let Some(id) = swap {
             ctx.count(counters::READ_DEFERRED);
@@ -129,7 +158,7 @@ impl Readers {
         };
         let page = self
             .indexes
-            .page(space, template, viewer, after, entries_max);
+            .page(ctx.state(), &listing, viewer, entries_max);
         let is_last = page.len() < entries_max;
         let mut next = None;
         let mut bytes = 0;
@@ -139,7 +168,8 @@ impl Readers {
                 break;
             }
             next = Some(position);
-            let described = self.candidates(ctx, &from, [(id, hash)].into_iter(), true);
+            let is_full = !listing.omits_contents || tier_of(position.head()).is_some();
+            let described = self.candidates(ctx, &from, [(id, hash)].into_iter(), is_full);
             bytes += described.iter().map(codec::encoded_len).sum::<usize>();
             candidates.extend(described);
         }
@@ -222,7 +252,7 @@ impl Readers {
         let others = ctx.state().hashes(id).filter(|hash| hash != content);
         let contents = asked.into_iter().chain(others);
         let contents = contents.take(ctx.options.limits.contents_per_status);
-        let reserved = self.reserved_for(id, ctx.now);
+        let reserved = self.reservations.holder_of(id, ctx.now);
         VersionStatus {
             contents: contents.collect(),
             is_contested: ctx.state().is_contested(id),
@@ -258,7 +288,7 @@ impl Readers {
                     return ControlFlow::Continue(());
                 }
                 let reserved = if is_take {
-                    self.reserved_for(&matching.id, now)
+                    self.reservations.holder_of(&matching.id, now)
                 } else {
                     None
                 };
@@ -291,7 +321,7 @@ impl Readers {
     fn reserve_found(
         &mut self,
         ctx: &mut Context,
-        from: &ClientId,
+        read: WaiterKey,
         mode: ReadMode,
         named: &[(Preference, (VersionId, ContentHash))],
     ) {
@@ -302,14 +332,17 @@ impl Readers {
         };
         let free = named.iter().filter(|(p, _)| *p == Preference::Free);
         for (_, (id, _)) in free.take(count) {
-            if let Some(made) = self.reserve(id, *from, ctx.now, until) {
-                made.timed_from = mode.reserves_all().then_some(ctx.now);
-            }
+            let is_timed = mode.reserves_all();
+            self.reservations
+                .reserve(id, read, ctx.now, until, is_timed);
         }
         let reserved = named.iter().filter(|(p, _)| *p == Preference::Reserved);
         for (_, (id, _)) in reserved {
-            let ends = self.reserved_for(id, ctx.now).map_or(until, |(_, end)| end);
-            self.note_wanted(id);
+            let ends = self
+                .reservations
+                .holder_of(id, ctx.now)
+                .map_or(until, |(_, end)| end);
+            self.reservations.note_wanted(id);
             self.offer_at(ctx, id, ends);
         }
     }

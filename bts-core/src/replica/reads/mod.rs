@@ -1,9 +1,7 @@
 //! Reads, listings, counts and watches. `requests.rs` has the handlers with which a read begins.
 //!
-//! Waiters, absence checks and reservations are dropped when their client disconnects. But if
-//! another client has asked for a reserved version, the replica remembers who held the reservation,
-//! so that the holder cannot get ahead by reconnecting. The memory of waiters and absence checks is
-//! charged to the client key.
+//! Waiters, absence checks and reservations are dropped when their client disconnects. The memory of
+//! waiters and absence checks is charged to the client key.
 
 mod absence;
 mod admission;
@@ -19,7 +17,7 @@ mod reservations;
 mod waiters;
 mod watches;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::collections::Usage;
@@ -28,8 +26,8 @@ use super::id_map::{HashedId, IdMap};
 use super::kernel::{DurableState, Observer, PresentContent};
 use super::options::Options;
 use super::timers::Timers;
-use crate::ids::{ClientId, Lsn, PublicKey, SpaceName, VersionId};
-use crate::message::ReportedWaiter;
+use crate::ids::{ClientId, Lsn, PublicKey, SpaceName};
+use crate::message::{ReadMode, ReportedWaiter};
 use crate::time::{Estimate, Time};
 
 use absence::AbsenceChecks;
@@ -39,7 +37,7 @@ use journal::Journal;
 use notifications::Notifications;
 use offers::Offers;
 pub(super) use requests::{on_fetch, on_get, reply_current};
-use reservations::Reservation;
+use reservations::Reservations;
 use waiters::{Waiter, WaiterKey, Waiters};
 
 /// The reads, waiters and watches of connected clients.
@@ -53,14 +51,13 @@ pub(super) struct Readers {
     /// content at a time.
     is_replaying: bool,
     deferred_for_index: DeferredForIndex,
-    /// The connected sessions, each with the versions that are reserved for it.
-    sessions: BTreeMap<ClientId, BTreeSet<VersionId>>,
     waiters: Waiters,
     notifications: Notifications,
     /// Bytes that waiters use, by client key.
     memory: Usage<PublicKey>,
+    memory_of_sessions: Usage<ClientId>,
     checks: AbsenceChecks,
-    reservations: IdMap<Reservation>,
+    pub(super) reservations: Reservations,
     /// Versions that are being offered to blocked `in`s.
     offers: IdMap<Offers>,
     /// When to repeat these offers. Each author has its own queue, so that expensive offers do not
@@ -68,8 +65,6 @@ pub(super) struct Readers {
     offer_queues: BTreeMap<PublicKey, Timers<HashedId>>,
     /// How long clients need to answer the offer of a version.
     answer_time: Estimate,
-    /// Client keys that are penalized for ignoring a reservation or an offer.
-    unresponsive: BTreeSet<PublicKey>,
 }
 
 impl Readers {
@@ -94,27 +89,16 @@ impl Readers {
 
     pub(super) fn connect(&mut self, client: ClientId, now: Time) {
         self.disconnect(client, now);
-        self.sessions.insert(client, BTreeSet::new());
+        self.reservations.connect(client);
     }
 
     pub(super) fn disconnect(&mut self, client: ClientId, now: Time) {
         self.deferred_for_index.drop_session(client);
-        let Some(reserved) = self.sessions.remove(&client) else {
-            return;
-        };
         for (key, waiter) in self.waiters.remove_session(client) {
-            self.notifications.remove(&key);
-            self.memory.release(&client.key, waiter.bytes());
+            self.on_waiter_removed(key, &waiter);
         }
         self.checks.drop_session(client);
-        for id in reserved {
-            // By reconnecting, a client must not get ahead of other clients that wanted the
-            // version.
-            match self.reservations.get_mut(&id) {
-                Some(held) if held.wanted => held.until = held.until.min(now),
-                _ => drop(self.reservations.remove(&id)),
-            }
-        }
+        self.reservations.disconnect(client, now);
     }
 
     /// Returns the bytes that the waiters and absence checks of a client key use.
@@ -160,27 +144,41 @@ impl Readers {
 
     /// Registers a waiter, also for a reissued read.
     fn add_waiter(&mut self, ctx: &mut Context, key: WaiterKey, waiter: Waiter) {
-        if self.sessions.contains_key(&key.0) {
-            self.cancel(ctx, key);
-            self.memory.add(key.0.key, waiter.bytes());
-            self.waiters.insert(key, waiter);
-            let room = self.free_bytes_for_checks(ctx, &key.0.key);
-            self.checks.shrink_to(key.0.key, room);
+        if !self.reservations.is_connected(&key.0) {
+            return;
         }
+        self.flush_offers(ctx, key);
+        self.remove_waiter(key);
+        self.memory.add(key.0.key, waiter.bytes());
+        self.memory_of_sessions.add(key.0, waiter.bytes());
+        self.waiters.insert(key, waiter);
+        let room = self.free_bytes_for_checks(ctx, &key.0.key);
+        self.checks.shrink_to(key.0.key, room);
     }
 
-    /// Ends a read or a watch that its client has cancelled.
+    /// Ends a read or a watch that its client has cancelled, and offers the versions that were
+    /// reserved for it to other waiters.
     pub(super) fn on_cancel(&mut self, ctx: &mut Context, key: WaiterKey) {
         self.deferred_for_index.cancel(key.0, key.1);
-        self.cancel(ctx, key);
+        let waiter = self.remove_waiter(key);
+        // A client leaves the wait queue of a key before it swaps the offered version.
+        if waiter.is_some_and(|waiter| waiter.mode == ReadMode::In && !waiter.space.holds_keys()) {
+            for id in self.reservations.release(key, ctx.now) {
+                self.offer_now(ctx, &id);
+            }
+        }
     }
 
-    fn cancel(&mut self, ctx: &mut Context, key: WaiterKey) {
-        self.flush_offers(ctx, key);
-        if let Some(waiter) = self.waiters.remove(&key) {
-            self.notifications.remove(&key);
-            self.memory.release(&key.0.key, waiter.bytes());
-        }
+    fn remove_waiter(&mut self, key: WaiterKey) -> Option<Waiter> {
+        let waiter = self.waiters.remove(&key)?;
+        self.on_waiter_removed(key, &waiter);
+        Some(waiter)
+    }
+
+    fn on_waiter_removed(&mut self, key: WaiterKey, waiter: &Waiter) {
+        self.notifications.remove(&key);
+        self.memory.release(&key.0.key, waiter.bytes());
+        self.memory_of_sessions.release(&key.0, waiter.bytes());
     }
 }
 

@@ -97,11 +97,11 @@ impl Readers {
         self.notifications.was_full = !self.notifications.pending.is_empty();
     }
 
-    /// Sends the pending offers to an `in` that ends or is reissued, if other waiters of its
-    /// session may use them. The waiter's credit limits the number of offers.
+    /// Sends the pending offers to an `in` that is reissued, because their versions stay reserved
+    /// for it. The waiter's credit limits the number of offers.
     pub(super) fn flush_offers(&mut self, ctx: &mut Context, waiter: WaiterKey) {
         let is_in = |waiter: &Waiter| waiter.kind == WaiterKind::In;
-        if self.waiters.get(&waiter).is_some_and(is_in) && self.waiters.has_several(waiter.0) {
+        if self.waiters.get(&waiter).is_some_and(is_in) {
             let pending = self.notifications.pending.remove(&waiter);
             for named in pending.into_iter().flatten() {
                 self.notify(ctx, waiter, &named);

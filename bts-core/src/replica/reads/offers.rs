@@ -1,8 +1,7 @@
 //! Offers of versions to waiters, staggered to avoid a thundering herd. The replica sends a
 //! new version to all blocked `rd`s that match. Blocked `in`s compete for the version, so the
 //! replica first offers it to only one `in`. While nobody takes the version, the replica offers it
-//! to 1, 2, 4, 8 and then 16 further `in`s at a time. Client keys that ignored an offer come last,
-//! and get the penalty of.
+//! to 1, 2, 4, 8 and then 16 further `in`s at a time. Penalized client keys come last.
 //!
 //! The waiters for a key form a FIFO *wait queue* instead: the oldest waiter gets the offer
 //!
@@ -42,13 +41,20 @@ pub(super) struct Offers {
     rounds: u32,
     /// The client that was offered the version first, and when.
     first: Option<(ClientId, Time)>,
-    /// For each client key: how many of its waiters were offered the version, and the last such
-    /// waiter.
-    made: BTreeMap<PublicKey, (usize, Turn)>,
+    made: BTreeMap<PublicKey, Made>,
     /// Whether a content arrived since the last offer. The replica then offers the version to all
     /// waiters again, because some may match only the new content.
     has_new_content: bool,
     next_at: Time,
+}
+
+/// The offers of one version to the waiters of one client key.
+#[derive(Clone, Copy, Debug, Default)]
+struct Made {
+    count: usize,
+    /// The turn of the first waiter.
+    start: u64,
+    last: Option<Turn>,
 }
 
 impl Readers {
@@ -90,6 +96,17 @@ impl Readers {
         };
         let at = self.offers.get_or_insert_with(id, new).next_at;
         self.schedule_offer(ctx, id, at);
+    }
+
+    /// Offers a version whose holder has given it up to the next `in`.
+    pub(super) fn offer_now(&mut self, ctx: &mut Context, id: &VersionId) {
+        if ctx.state().is_contested(id) {
+            return;
+        }
+        let offers = self.offers.get_or_insert_with(id, Offers::default);
+        offers.next_at = ctx.now;
+        offers.rounds = offers.rounds.saturating_sub(1);
+        self.schedule_offer(ctx, id, ctx.now);
     }
 
     /// Queues the next offer of a version behind the other offers of the same author.
@@ -134,9 +151,6 @@ impl Readers {
         if ctx.state().is_contested(id) {
             return;
         }
-        if !id.is_key() {
-            self.unresponsive.extend(offers.made.keys());
-        }
         if std::mem::take(&mut offers.has_new_content) {
             offers.made.clear();
         }
@@ -155,44 +169,35 @@ impl Readers {
         let keys = self
             .waiters
             .takers(id.space(), tuples.iter_mut().map(|tuple| &mut tuple.1));
-        let encoded = codec::encode(id);
-        let start_of = |key: &PublicKey| start_of_turns(id, &encoded, key);
+        let of_writer = hash_of_writer(id);
         let mut order = BTreeMap::new();
-        for key in keys {
-            let (made, last) = offers
-                .made
-                .get(&key)
-                .map_or((0, None), |(n, t)| (*n, Some(*t)));
-            let start = start_of(&key);
-            if let Some(next) = self.next_offer(ctx, id, &mut tuples, &key, start, last) {
-                order.insert(
-                    (self.rank(id, &key, made, start, next.0), key),
-                    (made, next),
-                );
-            }
+        for (key, run) in keys {
+            let hash = hash_for_turns(of_writer, id.seq().0 / run, &key);
+            let rank = self.rank(ctx, id, &mut tuples, (&key, hash), offers.made.get(&key));
+            order.extend(rank.map(|rank| ((rank, key), hash)));
         }
-        let count = (1 << offers.rounds.saturating_sub(1).min(16)).min(OFFERS_AT_ONCE);
+        let mut left = (1 << offers.rounds.saturating_sub(1).min(16)).min(OFFERS_AT_ONCE);
         let until = self.next_round_at(ctx, offers.rounds);
         let mut has_offered = false;
-        for _ in 0..count {
-            let Some(((_, key), (made, (turn, named)))) = order.pop_first() else {
-                break;
+        while left > 0
+            && let Some(((_, key), hash)) = order.pop_first()
+        {
+            let made = offers.made.get(&key).copied();
+            let mut made = made.unwrap_or_else(|| self.no_offers(id, &mut tuples, &key, hash));
+            let Some((turn, named)) = self.next_offer(ctx, id, &mut tuples, &key, made) else {
+                continue;
             };
-            if offers.made.is_empty() {
-                self.reserve(id, turn.1.0, ctx.now, until);
-                offers.first.get_or_insert((turn.1.0, ctx.now));
-            }
-            offers.made.insert(key, (made + 1, turn));
+            self.reservations.reserve(id, turn.1, ctx.now, until, false);
+            offers.first.get_or_insert((turn.1.0, ctx.now));
+            made.count += 1;
+            made.last = Some(turn);
+            offers.made.insert(key, made);
             self.notifications.add(turn.1, named);
-            let (made, start) = (made + 1, start_of(&key));
-            if let Some(next) = self.next_offer(ctx, id, &mut tuples, &key, start, Some(turn)) {
-                order.insert(
-                    (self.rank(id, &key, made, start, next.0), key),
-                    (made, next),
-                );
-            }
+            let rank = self.rank(ctx, id, &mut tuples, (&key, hash), Some(&made));
+            order.extend(rank.map(|rank| ((rank, key), hash)));
             self.waiters.spend_credit(&turn.1);
             has_offered = true;
+            left -= 1;
         }
         if has_offered {
             offers.rounds += 1;
@@ -202,22 +207,42 @@ impl Readers {
         }
     }
 
-    /// Ranks the next waiter of a client key, which has had `made` offers of this version.
-    /// Responsive client keys come first, then keys with fewer offers, then keys with the lower
-    /// `start`. In a wait queue, only the time of arrival counts.
-    fn rank(
+    /// Returns the state of the offers to a client key that has had none. A wait queue begins at its
+    /// head.
+    fn no_offers(
         &self,
         id: &VersionId,
+        tuples: &mut [(&HeldContent, Projections<'_>)],
         key: &PublicKey,
-        made: usize,
-        start: u64,
-        turn: Turn,
-    ) -> (bool, usize, u64) {
-        if id.is_key() {
-            (false, 0, turn.0)
-        } else {
-            (self.is_penalized(key, id), made, start)
+        hash: u64,
+    ) -> Made {
+        let tuple = tuples.first_mut().filter(|_| !id.is_key());
+        let first_turn = |(_, tuple): &mut _| self.waiters.first_turn(key, id.space(), tuple, hash);
+        Made {
+            count: 0,
+            start: tuple.map_or(0, first_turn),
+            last: None,
         }
+    }
+
+    /// Ranks the next waiter of a client key. Responsive client keys come first, then keys with fewer
+    /// offers of this version, then keys with the lower `hash`. In a wait queue, only the time of
+    /// arrival counts.
+    fn rank(
+        &self,
+        ctx: &Context,
+        id: &VersionId,
+        tuples: &mut [(&HeldContent, Projections<'_>)],
+        (key, hash): (&PublicKey, u64),
+        made: Option<&Made>,
+    ) -> Option<(bool, usize, u64)> {
+        if id.is_key() {
+            let made = made.copied().unwrap_or_default();
+            let (turn, _) = self.next_offer(ctx, id, tuples, key, made)?;
+            return Some((false, 0, turn.0));
+        }
+        let is_penalized = self.reservations.is_penalized(key, id, ctx.now);
+        Some((is_penalized, made.map_or(0, |made| made.count), hash))
     }
 
     /// Returns whether clients may be in the wait queue for the next version of this entry.
@@ -256,7 +281,7 @@ impl Readers {
         let offered_at = first
             .filter(|(client, _)| *client == by)
             .map(|first| first.1);
-        if let Some(since) = offered_at.or_else(|| self.reserved_since(id, by)) {
+        if let Some(since) = offered_at.or_else(|| self.reservations.awaited_since(id, by)) {
             self.answer_time.note(ctx.now.since(since));
         }
         if self.has_wait_queue(id) || self.is_awaited(ctx, take) {
@@ -294,7 +319,7 @@ impl Readers {
     /// Ends the offers and the reservation of a version.
     pub(in crate::replica) fn end_offers(&mut self, id: &VersionId) {
         self.offers.remove(id);
-        self.unreserve(id);
+        self.reservations.end(id);
     }
 
     /// Returns the next waiter of a client key, and the content that it may take.
@@ -304,8 +329,7 @@ impl Readers {
         id: &VersionId,
         tuples: &mut [(&HeldContent, Projections<'_>)],
         key: &PublicKey,
-        start: u64,
-        last: Option<Turn>,
+        Made { start, last, .. }: Made,
     ) -> Option<(Turn, Notification)> {
         let policy = ctx.options.configuration.policy();
         let next = tuples.iter_mut().filter_map(|(content, tuple)| {
@@ -326,12 +350,25 @@ impl Readers {
     }
 }
 
-/// Returns the turn at which the offers of a version to the waiters of a client key begin. A wait
-/// queue begins at its head.
-fn start_of_turns(id: &VersionId, encoded_id: &[u8], key: &PublicKey) -> u64 {
-    if id.is_key() {
-        return 0;
-    }
-    let hasher = Hasher::new(Domain::WaiterOrder).part(encoded_id);
-    hasher.part(&key.0).finish().head()
+/// Hashes the parts of an id that the consecutive entries of a writer have in common.
+fn hash_of_writer(id: &VersionId) -> u64 {
+    let common = codec::encode(&(id.origin(), id.session(), id.version()));
+    Hasher::new(Domain::WaiterOrder)
+        .part(&common)
+        .finish()
+        .head()
+}
+
+/// Returns the hash that orders the client keys and their waiters for the offers of a run of
+/// entries. It uses the finalizer of SplitMix64, because a replica computes it for each waiting key.
+fn hash_for_turns(of_writer: u64, run: u64, key: &PublicKey) -> u64 {
+    let words = key.0.as_chunks().0.iter().copied().map(u64::from_le_bytes);
+    std::iter::once(run)
+        .chain(words)
+        .fold(of_writer, |hash, word| {
+            let mixed = hash ^ word;
+            let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+            let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+            mixed ^ (mixed >> 31)
+        })
 }

@@ -17,7 +17,7 @@ impl Readers {
         request: RequestId,
         read: ReadRequest,
     ) {
-        let admitted = self.admit_read(ctx, &from, request, &read);
+        let admitted = self.admit(ctx, &from, &read.space, &read.template, read.mode.is_take());
         let viewer = match admitted {
             Ok(viewer) => viewer,
             Err(refused) => return ctx.refuse(from, request, refused),
@@ -26,6 +26,12 @@ impl Readers {
             return self.answer_read(ctx, from, request, &viewer, read);
         }
         let wanted = IndexId::by(&read.space, &read.template);
+        // If other shapes occupy all indexes, a short scan may save the build of an index.
+        if self.indexes.is_crowded_out(&wanted, from.key, ctx.now)
+            && self.has_early_match(ctx, &from, &viewer, &read)
+        {
+            return self.answer_read(ctx, from, request, &viewer, read);
+        }
         let again = || Deferred::Client(from, request, ClientBody::Read(read.clone()));
         if !self.deferred_for_index.defer(
             ctx,
@@ -53,6 +59,9 @@ impl Readers {
             Ok(viewer) => viewer,
             Err(refused) => return ctx.refuse(from, request, refused),
         };
+        if named_version(ctx.state(), template).is_some() {
+            return self.answer_list(ctx, from, request, &viewer, page);
+        }
         let wanted = IndexId::by(space, template);
         let again = || Deferred::List(from, request, page.clone());
         if !self.deferred_for_index.defer(

@@ -1,128 +1,195 @@
 //! Advisory reservations. A replica briefly reserves a version for the client that found
 //! it, and reports other versions first to other clients. A reservation is only a hint that reduces
 //! contention.
+//!
+//! Reservations end when their session disconnects. But if another client has asked for a reserved
+//! version, the replica remembers the holder, so that the holder cannot get ahead by reconnecting.
 
-use super::Readers;
-use crate::ids::{ClientId, PublicKey, VersionId};
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::waiters::WaiterKey;
+use crate::ids::{ClientId, PublicKey, RequestId, VersionId};
 use crate::limits::RESERVATIONS_PER_SESSION_MAX;
-use crate::time::Time;
+use crate::replica::id_map::IdMap;
+use crate::time::{Span, Time};
 
-#[derive(Debug)]
-pub(super) struct Reservation {
-    client: ClientId,
-    pub(super) until: Time,
-    /// Whether another client asked for the version meanwhile.
-    pub(super) wanted: bool,
-    /// When the reservation was made, if its client answers as soon as it can. A client that
-    /// prefetches may answer later.
-    pub(super) timed_from: Option<Time>,
+/// How long a client key is penalized at most, so that a client that was only slow does not starve.
+const PENALTY: Span = Span::from_millis(5_000);
+
+#[derive(Debug, Default)]
+pub(in crate::replica) struct Reservations {
+    all: IdMap<Reservation>,
+    /// The connected sessions, each with its reservations in the order in which they end.
+    sessions: BTreeMap<ClientId, BTreeSet<(Time, VersionId)>>,
+    /// When each client key last took a tuple that it did not create.
+    took_at: BTreeMap<PublicKey, Time>,
+    penalized_until: BTreeMap<PublicKey, Time>,
 }
 
-impl Readers {
-    /// Returns the client for which a version is reserved, and until when.
-    pub(super) fn reserved_for(&self, id: &VersionId, now: Time) -> Option<(ClientId, Time)> {
-        self.reservations
-            .get(id)
-            .filter(|held| held.until > now)
-            .map(|held| (held.client, held.until))
+#[derive(Debug)]
+struct Reservation {
+    client: ClientId,
+    /// The read that made the reservation.
+    request: RequestId,
+    since: Time,
+    until: Time,
+    /// Whether another client asked for the version meanwhile.
+    is_wanted: bool,
+    /// Whether the client has cancelled its read, which is no reason for a penalty.
+    is_released: bool,
+    /// Whether the client takes the version as soon as it can. A client that prefetches one version
+    /// may answer later.
+    is_timed: bool,
+}
+
+impl Reservations {
+    pub(super) fn connect(&mut self, client: ClientId) {
+        self.sessions.insert(client, BTreeSet::new());
     }
 
-    /// Returns since when the replica has waited for this client to take a version that it has
-    /// reserved (R-4.3d).
-    pub(super) fn reserved_since(&self, id: &VersionId, client: ClientId) -> Option<Time> {
-        let held = self.reservations.get(id);
-        held.filter(|held| held.client == client)?.timed_from
+    pub(super) fn is_connected(&self, client: &ClientId) -> bool {
+        self.sessions.contains_key(client)
+    }
+
+    pub(super) fn disconnect(&mut self, client: ClientId, now: Time) {
+        for (_, id) in self.sessions.remove(&client).into_iter().flatten() {
+            match self.all.get_mut(&id) {
+                Some(held) if held.is_wanted => held.until = held.until.min(now),
+                _ => drop(self.all.remove(&id)),
+            }
+        }
+    }
+
+    /// Returns the client for which a version is reserved, and until when.
+    pub(super) fn holder_of(&self, id: &VersionId, now: Time) -> Option<(ClientId, Time)> {
+        let held = self.all.get(id).filter(|held| held.until > now)?;
+        Some((held.client, held.until))
+    }
+
+    /// Returns since when the replica has waited for this client to take a version.
+    pub(super) fn awaited_since(&self, id: &VersionId, client: ClientId) -> Option<Time> {
+        let held = self.all.get(id)?;
+        (held.client == client && held.is_timed).then_some(held.since)
     }
 
     /// Returns whether a penalty keeps a client key from reserving this version. Penalties apply
     /// only to tuples, because a client ends its penalty by taking a tuple.
-    pub(super) fn is_penalized(&self, key: &PublicKey, id: &VersionId) -> bool {
-        !id.is_key() && self.unresponsive.contains(key)
+    pub(super) fn is_penalized(&self, key: &PublicKey, id: &VersionId, now: Time) -> bool {
+        let until = self.penalized_until.get(key);
+        !id.is_key() && until.is_some_and(|until| now < *until)
     }
 
     /// Notes that another client has asked for a reserved version.
     pub(super) fn note_wanted(&mut self, id: &VersionId) {
-        if let Some(held) = self.reservations.get_mut(id) {
-            held.wanted = true;
+        if let Some(held) = self.all.get_mut(id) {
+            held.is_wanted = true;
         }
     }
 
-    /// Reserves a version until `until`. Returns `None` if the version is reserved, the client key
-    /// is penalized, or the session has too many reservations. If another client asked for the
-    /// version meanwhile, a client key must wait for the length of one reservation before it can
-    /// renew.
+    /// Reserves a version until `until`, unless the version is reserved, the client key is
+    /// penalized, or the session has too many reservations. If another client asked for the version
+    /// meanwhile, a client key must wait for the length of one reservation before it can renew.
     pub(super) fn reserve(
         &mut self,
         id: &VersionId,
-        client: ClientId,
+        (client, request): WaiterKey,
         now: Time,
         until: Time,
-    ) -> Option<&mut Reservation> {
-        if self.is_penalized(&client.key, id) {
-            return None;
+        is_timed: bool,
+    ) {
+        let is_blocked = self.all.get(id).is_some_and(|held| {
+            let is_renewal = held.client.key == client.key && held.is_wanted;
+            held.until > now || (is_renewal && held.until + until.since(now) > now)
+        });
+        if is_blocked || self.is_penalized(&client.key, id, now) || !self.has_capacity(client, now)
+        {
+            return;
         }
-        let reserved = self.sessions.get_mut(&client)?;
-        if let Some(held) = self.reservations.get(id) {
-            let again = held.client.key == client.key && held.wanted;
-            if held.until > now || (again && held.until + until.since(now) > now) {
-                return None;
-            }
-        }
-        if reserved.len() >= RESERVATIONS_PER_SESSION_MAX {
-            let is_over = |id: &&VersionId| {
-                let held = self.reservations.get(id);
-                held.is_none_or(|held| held.until <= now)
-            };
-            let over: Vec<_> = reserved.iter().filter(is_over).cloned().collect();
-            for id in over {
-                reserved.remove(&id);
-                self.reservations.remove(&id);
-            }
-        }
-        if reserved.len() >= RESERVATIONS_PER_SESSION_MAX {
-            return None;
-        }
-        self.unreserve(id);
-        if let Some(reserved) = self.sessions.get_mut(&client) {
-            reserved.insert(id.clone());
-        }
+        self.pass_on(id, client.key, now);
         let reservation = Reservation {
             client,
+            request,
+            since: now,
             until,
-            wanted: false,
-            timed_from: None,
+            is_wanted: false,
+            is_released: false,
+            is_timed,
         };
-        Some(self.reservations.get_or_insert_with(id, || reservation))
+        self.all.insert(id.clone(), reservation);
+        if let Some(reserved) = self.sessions.get_mut(&client) {
+            reserved.insert((until, id.clone()));
+        }
     }
 
-    /// Ends the reservation of a version that was taken. If the holder let the reservation expire
-    /// and another client key took the version, penalizes the holder's client key. Ends the
-    /// taker's penalty if another client key created the entry.
-    pub(in crate::replica) fn on_taken(&mut self, id: &VersionId, taker: PublicKey, now: Time) {
-        let held = self.reservations.get(id).filter(|_| !id.is_key());
-        let ran_out = held.filter(|held| held.until <= now && held.client.key != taker);
-        self.unresponsive
-            .extend(ran_out.map(|held| held.client.key));
-        if id.creator().is_some_and(|creator| *creator != taker) {
-            self.unresponsive.remove(&taker);
+    /// Ends the reservations of a cancelled read. Returns their versions.
+    pub(super) fn release(&mut self, (client, request): WaiterKey, now: Time) -> Vec<VersionId> {
+        let Some(reserved) = self.sessions.get_mut(&client) else {
+            return Vec::new();
+        };
+        let is_of_read = |(until, id): &(Time, VersionId)| {
+            *until > now && self.all.get(id).is_some_and(|held| held.request == request)
+        };
+        let released = reserved.extract_if(.., is_of_read);
+        let released: Vec<_> = released.map(|(_, id)| id).collect();
+        for id in &released {
+            reserved.insert((now, id.clone()));
+            if let Some(held) = self.all.get_mut(id) {
+                held.until = now;
+                held.is_released = true;
+            }
         }
-        self.unreserve(id);
+        released
+    }
+
+    /// Ends the reservation of a version that was taken. Ends the taker's penalty if another client
+    /// key created the entry.
+    pub(in crate::replica) fn on_taken(&mut self, id: &VersionId, taker: PublicKey, now: Time) {
+        self.pass_on(id, taker, now);
+        if id.creator().is_some_and(|creator| *creator != taker) {
+            self.penalized_until.remove(&taker);
+            self.took_at.insert(taker, now);
+        }
     }
 
     /// Drops the reservations that outlived their sessions.
-    pub(in crate::replica) fn drop_abandoned_reservations(&mut self) {
-        self.reservations.retain(|id, held| {
+    pub(in crate::replica) fn drop_abandoned(&mut self) {
+        self.all.retain(|id, held| {
             let reserved = self.sessions.get(&held.client);
-            reserved.is_some_and(|reserved| reserved.contains(id))
+            reserved.is_some_and(|reserved| reserved.contains(&(held.until, id.clone())))
         });
     }
 
-    /// Ends the reservation of a version.
-    pub(super) fn unreserve(&mut self, id: &VersionId) {
-        if let Some(held) = self.reservations.remove(id)
+    pub(super) fn end(&mut self, id: &VersionId) {
+        if let Some(held) = self.all.remove(id)
             && let Some(reserved) = self.sessions.get_mut(&held.client)
         {
-            reserved.remove(id);
+            reserved.remove(&(held.until, id.clone()));
         }
+    }
+
+    /// Ends the reservation of a version that the client key `next` reserves or takes. Penalizes
+    /// another key that let the reservation expire, and has taken no other tuple meanwhile.
+    fn pass_on(&mut self, id: &VersionId, next: PublicKey, now: Time) {
+        if let Some(held) = self.all.get(id).filter(|_| !id.is_key()) {
+            let key = held.client.key;
+            let was_ignored = held.until <= now && !held.is_released;
+            let is_busy = self.took_at.get(&key).is_some_and(|at| *at > held.since);
+            if was_ignored && !is_busy && key != next {
+                self.penalized_until.insert(key, now + PENALTY);
+            }
+        }
+        self.end(id);
+    }
+
+    /// Returns whether a session may have a further reservation. Drops an expired one if necessary.
+    fn has_capacity(&mut self, client: ClientId, now: Time) -> bool {
+        let Some(reserved) = self.sessions.get(&client) else {
+            return false;
+        };
+        if reserved.len() < RESERVATIONS_PER_SESSION_MAX {
+            return true;
+        }
+        let expired = reserved.first().filter(|(until, _)| *until <= now).cloned();
+        expired.inspect(|(_, id)| self.end(id)).is_some()
     }
 }

@@ -24,6 +24,8 @@ use crate::template::Template;
 const REPORTED_PER_KEY_MAX: usize = REPORTED_WAITERS_MAX / 4;
 /// A status report omits longer templates.
 const REPORTED_TEMPLATE_BYTES_MAX: usize = 256;
+/// Number of waiters among which [`Waiters::first_turn`] chooses.
+const NEIGHBOURS: usize = 16;
 
 /// Names a waiter: its client, and the request that registered it.
 pub(super) type WaiterKey = (ClientId, RequestId);
@@ -57,6 +59,8 @@ pub(super) struct Waiter {
     pub(super) full: bool,
     /// Number of versions that the replica may still send to the waiter.
     pub(super) credit: u32,
+    /// Number of consecutive entries of a writer that are offered to the waiter together.
+    pub(super) run: u64,
     /// For a waiter in the wait queue of a key: when it began to wait, according to its client
     ///
     pub(super) queued_since: Option<u64>,
@@ -95,11 +99,6 @@ impl Waiters {
 
     pub(super) fn get(&self, key: &WaiterKey) -> Option<&Waiter> {
         self.all.get(key)
-    }
-
-    pub(super) fn has_several(&self, client: ClientId) -> bool {
-        let of_session = (client, RequestId(0))..=(client, RequestId(u64::MAX));
-        self.all.range(of_session).nth(1).is_some()
     }
 
     /// Lists some blocked `rd`s and `in`s in the spaces that `is_shown` accepts, for the client key
@@ -237,22 +236,46 @@ impl Waiters {
         of_kind.filter_map(|(key, index)| index.has_active().then_some(key))
     }
 
-    /// Returns the client keys that have a blocked `in` for one of these tuples.
+    /// Returns the client keys that have a blocked `in` for one of these tuples, each with the `run` of
+    /// its first such `in`.
     pub(super) fn takers<'a, 'b: 'a>(
         &self,
         space: &SpaceName,
         tuples: impl Iterator<Item = &'a mut Projections<'b>>,
-    ) -> BTreeSet<PublicKey> {
+    ) -> BTreeMap<PublicKey, u64> {
         let of_space = self.of_space.get(space).into_iter();
         let all = of_space.flat_map(|kinds| &kinds[WaiterKind::In as usize]);
-        let mut keys = BTreeSet::new();
+        let mut keys = BTreeMap::new();
         for tuple in tuples {
-            let matching = all
-                .clone()
-                .filter(|(_, index)| !index.matching(tuple).is_empty());
-            keys.extend(matching.map(|(key, _)| *key));
+            keys.extend(all.clone().filter_map(|(key, index)| {
+                let (_, first) = index.matching(tuple).first()?.first()?;
+                Some((*key, self.all.get(first)?.run))
+            }));
         }
         keys
+    }
+
+    /// Returns the turn at which the offers of a version to the blocked `in`s of a client key begin.
+    /// The version's `hash` selects some neighbouring waiters, and one of these by rendezvous
+    /// hashing, because the gaps between turns differ too much for equal shares.
+    pub(super) fn first_turn(
+        &self,
+        key: &PublicKey,
+        space: &SpaceName,
+        tuple: &mut Projections<'_>,
+        hash: u64,
+    ) -> u64 {
+        let takers = self.of_space.get(space);
+        let takers = takers.and_then(|kinds| kinds[WaiterKind::In as usize].get(key));
+        let groups = takers.map_or_else(Vec::new, |takers| takers.matching(tuple));
+        let neighbours = groups.into_iter().flat_map(|group| {
+            let first = next(group, hash, None);
+            let turns = std::iter::successors(first, move |last| next(group, hash, Some(*last)));
+            turns.take(NEIGHBOURS).map(|(position, _)| position)
+        });
+        // Both numbers are hashes already, so one multiplication mixes them well enough.
+        let weight = |position: &u64| (position ^ hash).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        neighbours.max_by_key(weight).unwrap_or(hash)
     }
 
     /// Returns the blocked `in` of a client key whose turn comes after `last`. The turns begin at

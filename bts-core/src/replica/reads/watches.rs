@@ -44,6 +44,7 @@ impl Readers {
         if !page.has_more {
             expedite_swap(ctx, &from, &watch.space, &watch.template, false);
             let waiter = Waiter {
+                run: 1,
                 space: watch.space,
                 template: watch.template,
                 kind,

@@ -17,7 +17,8 @@ use bts_core::ids::{Incarnation, Lsn, ReplicaId, RequestId, Session, TakeNumber}
 use bts_core::invalid::InvalidMessage;
 use bts_core::limits::PEER_FRAME_BYTES_MAX;
 use bts_core::message::{
-    ClientBody, ClientRequest, Hello, HelloReply, HelloRole, Reply, ReplyBody, StatusReport,
+    ClientBody, ClientRequest, Hello, HelloReply, HelloRole, Refused, Reply, ReplyBody,
+    StatusReport,
 };
 use bts_core::reconfiguration::Preparation;
 use bts_core::replica::{Event, Input, Options, Outgoing, Outputs, Principal, Replica};
@@ -54,7 +55,8 @@ pub(crate) struct RecordedInputs {
 /// The state machine reports a request with this nonce as forged.
 pub(crate) const FORGED: u64 = 666;
 
-/// A state machine that acknowledges everything, and answers `Cancel{n}` with n long reports.
+/// A state machine that acknowledges everything, and answers `Cancel{n}` with n long refusals, and
+/// `Spaces` with 64 long reports. A replica may drop reports, but not refusals.
 #[derive(Clone)]
 struct Echo {
     seen: Arc<RecordedInputs>,
@@ -80,7 +82,8 @@ impl StateMachine for Echo {
         });
         if let Input::Client(client, ClientRequest { request, body, .. }) = input {
             let (times, body) = match body {
-                ClientBody::Cancel { waiter } => (waiter.0, long_report()),
+                ClientBody::Cancel { waiter } => (waiter.0, long_refusal()),
+                ClientBody::Spaces { .. } => (64, long_report()),
                 ClientBody::Inspect => (1, ReplyBody::Report(Box::default())),
                 ClientBody::StillEmpty { nonce: FORGED, .. } => {
                     let by = Principal::Client(client);
@@ -371,4 +374,9 @@ pub(crate) async fn raw_hello(
     // If the stream were closed, the replica could not answer.
     tokio::spawn(async move { while let Ok(Some(_)) = recv.read_chunk(1 << 16, true).await {} });
     (connection, send)
+}
+
+fn long_refusal() -> ReplyBody {
+    let length = codec::encoded_len(&long_report());
+    ReplyBody::Refused(Refused::Limit("x".repeat(length)))
 }

@@ -119,8 +119,8 @@ impl ReplicaDialer {
         authority::verify(policy, &peer.chain, &identity, Role::Replica)
             .inspect_err(|error| peer.closer.close(&error.to_string()))?;
         let stream = timeout_at(deadline, greet(&peer.closer)).await;
-        let (send, recv) = stream.map_err(|_| LinkError::TimedOut)??;
-        let link = Link::new(peer.closer, send, recv, self.limits);
+        let (send, recv, version) = stream.map_err(|_| LinkError::TimedOut)??;
+        let link = Link::new(peer.closer, send, recv, self.limits, version);
         Ok(Authenticated { identity, link })
     }
 
@@ -383,22 +383,19 @@ pub(crate) async fn read_word(
     Ok(word)
 }
 
-/// Fails unless the two sides of a link have a version in common.
-pub(crate) fn check_versions(dialer: Versions, listener: Versions) -> Result<(), LinkError> {
-    match dialer.common(listener) {
-        Some(_) => Ok(()),
-        None => Err(LinkError::Versions { listener, dialer }),
-    }
+/// Returns the highest version that the two sides of a link have in common.
+pub(crate) fn check_versions(dialer: Versions, listener: Versions) -> Result<u16, LinkError> {
+    let common = dialer.common(listener);
+    common.ok_or(LinkError::Versions { listener, dialer })
 }
 
-async fn greet(closer: &Closer) -> Result<(SendStream, RecvStream), LinkError> {
+async fn greet(closer: &Closer) -> Result<(SendStream, RecvStream, u16), LinkError> {
     let (send, mut recv) = open_stream(closer, &Versions::OURS.greeting()).await?;
     if read_word(closer, &mut recv).await? != MAGIC {
         return Err(failed_greeting(closer));
     }
     let theirs = Versions::decode(read_word(closer, &mut recv).await?);
-    check_versions(Versions::OURS, theirs)?;
-    Ok((send, recv))
+    Ok((send, recv, check_versions(Versions::OURS, theirs)?))
 }
 
 #[cfg(test)]

@@ -39,6 +39,8 @@ pub struct Link {
     pub writer: FrameWriter,
     /// Closes the link, and reports its end.
     pub closer: Closer,
+    /// The highest version of the protocol that both sides support.
+    pub version: u16,
 }
 
 /// Receives the frames of a peer in order. The link ends if the reader is dropped before the end of
@@ -79,6 +81,7 @@ impl Link {
         send: SendStream,
         recv: RecvStream,
         limits: LinkLimits,
+        version: u16,
     ) -> Self {
         let frame_bytes_max = limits.frame_bytes_max.min(u32::MAX as usize >> 1);
         let (writer, receiver) = outbox(frame_bytes_max, limits.queue_bytes_max);
@@ -94,6 +97,7 @@ impl Link {
             reader,
             writer,
             closer,
+            version,
         }
     }
 

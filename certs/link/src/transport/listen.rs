@@ -309,13 +309,13 @@ impl AcceptLoop {
             return Err(failed_greeting(&closer));
         }
         let theirs = Versions::decode(read_word(&closer, &mut recv).await?);
-        check_versions(theirs, Versions::OURS)?;
+        let version = check_versions(theirs, Versions::OURS)?;
         let identity = terms.members.admit(peer.subject, &peer.chain)?;
         let window = ACCEPTED_WINDOW_BYTES.into();
         closer.connection.set_receive_window(window);
         let written = send.write_all(&Versions::OURS.greeting()).await;
         written.map_err(|_| failed_greeting(&closer))?;
-        let link = Link::new(closer, send, recv, self.limits);
+        let link = Link::new(closer, send, recv, self.limits, version);
         Ok(Arrival::Member(Box::new(Authenticated { identity, link })))
     }
 }

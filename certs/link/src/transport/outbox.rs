@@ -6,6 +6,7 @@
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
@@ -64,6 +65,8 @@ struct State {
     taken: usize,
     /// Bytes that were written, but whose buffer is still in use.
     written: usize,
+    /// All bytes that were ever written.
+    written_total: u64,
     has_no_sender: bool,
     has_no_receiver: bool,
 }
@@ -128,6 +131,20 @@ impl FrameWriter {
         }
     }
 
+    /// Waits until the queue has not moved for at least `timeout`, because the peer does not read.
+    pub async fn stalled(&self, timeout: Duration) {
+        let mut earlier = None;
+        loop {
+            tokio::time::sleep(timeout).await;
+            let state = self.sender.outbox.lock();
+            let position = (state.bytes() > 0).then_some(state.written_total);
+            if position.is_some() && position == earlier {
+                return;
+            }
+            earlier = position;
+        }
+    }
+
     /// Returns the number of bytes in the queue, including the headers of frames. A buffer counts
     /// in full until all of it is written, because only then is its memory freed.
     pub fn queued_bytes(&self) -> usize {
@@ -153,6 +170,7 @@ impl Receiver {
         let mut state = self.outbox.lock();
         state.taken = state.taken.saturating_sub(bytes);
         state.written += bytes;
+        state.written_total += bytes as u64;
         drop(state);
         self.outbox.drained.notify_waiters();
     }

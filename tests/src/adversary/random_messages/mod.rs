@@ -175,6 +175,11 @@ impl<'a> RandomMessages<'a> {
                 waiter: RequestId(self.number(50)),
             },
             10 => ClientBody::Inspect,
+            11 if self.rng.once_in(2) => ClientBody::ListIds {
+                space: self.space(),
+                template: self.template(),
+                after: self.page_position(),
+            },
             11 => ClientBody::List {
                 space: self.space(),
                 template: self.template(),

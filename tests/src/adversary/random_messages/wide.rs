@@ -54,7 +54,7 @@ impl RandomMessages<'_> {
                 id,
             },
             ClientBody::Inspect => ReplyBody::Report(Box::default()),
-            ClientBody::List { .. } => self.page(),
+            ClientBody::List { .. } | ClientBody::ListIds { .. } => self.page(),
             ClientBody::Count(_) => self.counts(),
             ClientBody::Spaces { .. } => self.spaces(),
             ClientBody::Get { id } => self.current(&id),

@@ -164,6 +164,7 @@ pub(crate) fn describe(op: Op, swap_results: &SwapResults) -> (SpaceName, Call, 
             ..
         } => (space.clone(), Call::List(template.clone()), false, op),
         Op::OutDraft { .. }
+        | Op::ListIds { .. }
         | Op::Get { .. }
         | Op::Turn { .. }
         | Op::Reserve(_)

@@ -141,7 +141,10 @@ fn check_answer(
             answer_empty(view, Reader { client: to, read }, &positions)
         }
         (ClientBody::Read(_), ReplyBody::Found { candidates, .. })
-        | (ClientBody::List { .. }, ReplyBody::Page { candidates, .. }) => candidates
+        | (
+            ClientBody::List { .. } | ClientBody::ListIds { .. },
+            ReplyBody::Page { candidates, .. },
+        ) => candidates
             .iter()
             .try_for_each(|candidate| report_candidate(view, candidate, &positions)),
         (ClientBody::Read(_), ReplyBody::NewMatch(candidate)) => {

@@ -194,7 +194,7 @@ fn cost_of_many_rdps_at_once() {
 
 #[test]
 fn cost_of_many_inps_at_once() {
-    let bounds = [0.1, 8.3, 8.3, 0.4, 3750.0, 1.1, 4.2, 1.0, 8.0, 0.2];
+    let bounds = [0.1, 8.3, 8.3, 0.4, 3750.0, 1.1, 4.2, 0.3, 8.0, 0.2];
     check("many inps at once", filled(), bounds, |cluster| {
         all_at_once(cluster, 1, |number| take(the_one(number), false), is_taken);
     });
@@ -203,7 +203,7 @@ fn cost_of_many_inps_at_once() {
 /// Each take has its own template, so the client cannot prefetch candidates.
 #[test]
 fn cost_of_inp_of_a_known_tuple() {
-    let bounds = [4.0, 8.4, 8.4, 0.8, 3800.0, 1.2, 4.6, 1.0, 8.1, 4.3];
+    let bounds = [4.0, 8.4, 8.4, 0.8, 3800.0, 1.2, 4.6, 0.4, 8.1, 4.3];
     check("inp of a known tuple", filled(), bounds, |cluster| {
         one_by_one(cluster, 1, |number| take(the_one(number), false), is_taken);
     });
@@ -233,7 +233,7 @@ fn cost_of_swap_in_a_loop() {
 /// An `in` waits, and an `out` writes a match.
 #[test]
 fn cost_of_hand_off() {
-    let bounds = [4.0, 16.4, 16.4, 3.8, 4800.0, 3.0, 11.0, 1.0, 12.1, 9.1];
+    let bounds = [4.0, 12.2, 16.1, 3.8, 4600.0, 3.0, 11.0, 0.1, 12.2, 9.2];
     check("hand-off", cluster(), bounds, |cluster| {
         for number in 0..OPERATIONS {
             let waiting = cluster.begin(1, take(any(), true));

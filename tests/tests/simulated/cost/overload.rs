@@ -13,7 +13,7 @@ use bts_core::message::PeerMessage;
 use bts_core::time::Span;
 use bts_tests::kit::node::{Message, Node, replica};
 use bts_tests::sim::cluster::{
-    Cluster, compare_and_swap, create, expiring, out, space, swap, template, tuple,
+    Cluster, compare_and_swap, create, expiring, out, read, space, swap, take, template, tuple,
 };
 use bts_tests::sim::setup::Setup;
 
@@ -98,6 +98,59 @@ fn overload_of_one_replica_does_not_slow_down_the_others() {
     let (with_slow, _) = swap_in_loops([500, 500, 500, 50], 32, 800);
     println!("{healthy} swaps, and {with_slow} with a slow replica");
     assert!(2 * with_slow >= healthy);
+}
+
+/// Lets one client run this many operations on slow replicas, some at a time. The space has a tuple
+/// for each. Returns the time in milliseconds, and the number of requests to one replica.
+fn burst(calls: usize, at_once: usize, op: fn(usize) -> Op) -> (u64, usize) {
+    let mut c = Cluster::of(setup(4, 1), &[]);
+    let client = c.client();
+    for number in 0..calls {
+        c.start(client, out(tuple(&format!("t {number}"))));
+    }
+    c.run_until("all are written", |world| {
+        world.unfinished().next().is_none()
+    });
+    c.rdp(client, template("t 0"));
+    limit_cpus(&mut c, [50; 4]);
+    let requests = c.record(move |sent| {
+        (sent.from == Node::Client(client) && sent.to == replica(0)).then_some(())
+    });
+    let (began_us, mut next, mut running) = (c.world.now_us(), 0, Vec::new());
+    while next < calls || !running.is_empty() {
+        while next < calls && running.len() < at_once {
+            running.push(c.start(client, op(next)));
+            next += 1;
+        }
+        c.run_ms(5);
+        for ended in running
+            .extract_if(.., |handle| !c.is_open(*handle))
+            .collect::<Vec<_>>()
+        {
+            assert_matches!(c.finish(ended), Outcome::Found(_) | Outcome::Taken(_));
+        }
+    }
+    let requests = requests.lock().expect("one thread").len();
+    ((c.world.now_us() - began_us) / 1000, requests)
+}
+
+/// Asserts that a burst is about as fast as 64 operations at a time, and causes few more requests.
+fn assert_burst_is_harmless(calls: usize, op: fn(usize) -> Op) {
+    let (paced, at_once) = (burst(calls, 64, op), burst(calls, calls, op));
+    println!("(ms, requests): {paced:?} with 64 at a time, {at_once:?} all at once");
+    assert!(4 * at_once.0 <= 5 * paced.0 && 4 * at_once.1 <= 5 * paced.1);
+}
+
+#[test]
+fn overload_r74_by_a_burst_of_reads_causes_no_further_work() {
+    assert_burst_is_harmless(2_000, |number| {
+        read(template(&format!("t {number}")), false)
+    });
+}
+
+#[test]
+fn overload_r74_by_a_burst_of_takes_causes_no_further_work() {
+    assert_burst_is_harmless(800, |_| take(template("t *"), false));
 }
 
 fn get(c: &mut Cluster, client: usize, name: &str) -> KeyVersion {

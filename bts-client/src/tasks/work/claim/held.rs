@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bts_core::file::Root;
@@ -257,7 +258,12 @@ impl Held {
                 .apply(&Event::Abort(FailureReason::Declined, error))
                 .await;
         }
-        self.apply(&Event::Decline(reason)).await
+        let streak = self
+            .worker
+            .declined_in_a_row
+            .fetch_add(1, Ordering::Relaxed);
+        let streak = if is_awaited { 0 } else { streak };
+        self.apply(&Event::Decline(reason, streak)).await
     }
 
     /// Records the outcomes of the first inputs. There must be at least one.

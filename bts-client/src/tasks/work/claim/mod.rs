@@ -15,6 +15,7 @@ mod take;
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bts_core::codec::encoded_len;
@@ -372,6 +373,9 @@ impl ClaimDriver {
         };
         if ran == Ran::Failure {
             held.note_failure();
+        }
+        if ran != Ran::Declined {
+            self.worker.declined_in_a_row.store(0, Ordering::Relaxed);
         }
         self.tell(scheduler::Event::Ran(self.id, ran));
         if let Left::Unwanted = left {

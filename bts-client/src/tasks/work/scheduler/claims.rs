@@ -7,8 +7,6 @@ use super::pace::BATCH_TIME;
 use super::{ClaimStage, Scheduler};
 use crate::tasks::record::Resources;
 
-/// How long a worker pauses when only declined tasks are left.
-const DECLINED_PAUSE: Duration = Duration::from_secs(1);
 /// A batch system signals a program and its worker in any order. A worker therefore records a
 /// failure only after surviving for as long as the attempt took, clamped to these limits.
 const FAILURE_DELAY_MIN: Duration = Duration::from_millis(100);
@@ -17,6 +15,7 @@ const FAILURE_DELAY_MAX: Duration = Duration::from_secs(5);
 impl Scheduler {
     pub(super) fn on_won(&mut self, id: ClaimId, won: Won) {
         self.pace.note_round_trip(won.round_trip);
+        self.searching.has_only_declined &= won.was_declined;
         let until = self.now + self.pace.patience();
         if let Some(claim) = self.claims.get_mut(&id) {
             claim.won = Some(won);
@@ -44,9 +43,7 @@ impl Scheduler {
     }
 
     pub(super) fn on_ran(&mut self, id: ClaimId, ran: Ran) {
-        if ran == Ran::Declined && self.won(id).was_declined {
-            self.pause(DECLINED_PAUSE, "only declined tasks are left");
-        }
+        self.note_declined_only(ran == Ran::Declined && self.won(id).was_declined);
         let Some(ClaimStage::Running { since }) = self.stage(id) else {
             return;
         };

@@ -135,6 +135,8 @@ enum ClaimStage {
 
 #[derive(Debug, Default)]
 struct Searching {
+    /// Whether the worker has just declined a task from the back of the queue.
+    has_only_declined: bool,
     /// The search in progress, and when it began.
     current: Option<(Search, Time)>,
     /// No search begins before this time, for this reason.

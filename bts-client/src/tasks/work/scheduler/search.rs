@@ -20,6 +20,8 @@ const GATHER: Duration = Duration::from_millis(20);
 /// bottleneck, so competing for tasks only slows all workers down. The back-off is about the
 /// duration of the contended search, doubled for each earlier contended search.
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
+/// While only declined tasks are left, a worker tries one task in this time.
+const DECLINED_PAUSE: Duration = Duration::from_secs(1);
 /// The maximum number of submitters that one search tries while the worker is short of quota.
 const SUBMITTERS_MAX: usize = 16;
 
@@ -62,6 +64,7 @@ impl Scheduler {
             }) => {
                 self.claim(&needs, matches!(search, Search::Reserve { .. }));
                 self.pause_after(&search, began, needs.len(), was_contended);
+                self.note_declined_only(self.searching.has_only_declined);
             }
             Ok(Searched::Workers(finished)) => self.health.on_workers(self.now, finished),
             Err(error) => self.fail(error),
@@ -70,6 +73,13 @@ impl Scheduler {
 
     pub(super) fn pause(&mut self, pause: Duration, reason: &'static str) {
         self.searching.paused = self.searching.paused.max((self.now + pause, reason));
+    }
+
+    pub(super) fn note_declined_only(&mut self, has_only_declined: bool) {
+        self.searching.has_only_declined = has_only_declined;
+        if has_only_declined {
+            self.pause(DECLINED_PAUSE, "only declined tasks are left");
+        }
     }
 
     /// Returns the number of additional slots for which the worker should claim tasks, or the
@@ -88,7 +98,7 @@ impl Scheduler {
             }
             0 => Err("no slot needs a task"),
             // While the circuit breaker is tripped, the worker tries one task at a time.
-            _ if self.health.is_failing() => Ok(1),
+            _ if self.health.is_failing() || self.searching.has_only_declined => Ok(1),
             wanted => Ok(wanted.min(RESERVED_AT_ONCE_MAX)),
         }
     }

@@ -241,6 +241,26 @@ fn scheduler_gives_the_slot_of_a_task_that_cannot_run_to_the_next() {
 }
 
 #[test]
+fn scheduler_tries_one_declined_task_at_a_time() {
+    let mut worker = Harness::new(Settings {
+        slots: 8,
+        ..settings()
+    });
+    let declined = Won {
+        was_declined: true,
+        ..Won::default()
+    };
+    worker.on(reserved(1));
+    worker.on(Event::Won(FIRST, declined));
+    worker.on(Event::Ran(FIRST, Ran::Declined));
+    worker.on(Event::Ended(FIRST, ended(0, 4000)));
+    worker.on(reserved(0));
+    assert_eq!(worker.wakes_after(1000 * MS), [reserve(1)]);
+    let effects = worker.on(reserved(1));
+    assert!(!effects.contains(&reserve(1)), "{effects:?}");
+}
+
+#[test]
 fn scheduler_does_not_outrun_its_outcomes() {
     let mut worker = Harness::new(Settings {
         slots: 1,

@@ -1,14 +1,16 @@
 //! A *group*: the contents of one space that have the same number of fields. The group keeps them
 //! in the order of their positions, and has an index for each template shape in use.
 //!
-//! A group never has more than [`SHAPES_MAX`] indexes, complete or not, so that the charge of a
-//! content covers its element in every index.
+//! A group keeps at most [`SHAPES_MAX`] indexes, so that the charge of a content covers its element
+//! in every index. While all of them are in use, further shapes take turns with one *temporary*
+//! index. Evicting the least recently used index would instead slow down all reads of a program that
+//! cycles through its shapes.
 
+use std::borrow::Borrow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::ops::Bound::{self, Excluded, Unbounded};
-use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use super::audience::{Audience, Projection, Viewer};
@@ -25,6 +27,8 @@ use crate::tuple::Tuple;
 /// A read scans a group with at most this many contents, because an index would need more memory
 /// than the contents are charged for.
 const SCANNED_MAX: usize = 8;
+/// An index counts as in use for this time after a read.
+const IN_USE_FOR: Span = Span::from_millis(60_000);
 
 #[derive(Debug)]
 pub(super) struct Group<T: Positioned> {
@@ -47,6 +51,7 @@ pub(super) struct ShapeIndex<T: Positioned> {
     pub(super) sponsor: PublicKey,
     /// Whether this index evicted another index.
     has_evicted: bool,
+    is_temporary: bool,
     last_use: Time,
 }
 
@@ -140,19 +145,20 @@ impl<T: Positioned> Group<T> {
     }
 
     /// Returns the contents that match the template and that the viewer may see, in the order of
-    /// the walk. Without a complete index, examines all contents.
+    /// the walk. Without a complete index, examines at most a small group, or a weight of `chunk`.
     pub(super) fn matches(
         &self,
         template: &Template,
         viewer: &Viewer,
         walk: Walk,
+        chunk: usize,
     ) -> impl Iterator<Item = &Arc<T>> {
         let shape = Shape::of(template);
         let projection = shape.project_template(template);
         let index = self.shapes.get(&shape).filter(|index| index.is_complete());
         let scanned = match index {
             Some(_) => Vec::new(),
-            None => self.scan(template, viewer, walk),
+            None => self.scan(template, viewer, walk, chunk),
         };
         let positions = index.into_iter().flat_map(move |index| {
             Audience::including(viewer)
@@ -162,19 +168,20 @@ impl<T: Positioned> Group<T> {
     }
 
     /// Does the same as [`Self::matches`], without an index.
-    fn scan(&self, template: &Template, viewer: &Viewer, walk: Walk) -> Vec<&Arc<T>> {
-        let all = self.all.iter().map(|indexed| &indexed.item);
-        let found = all.filter(|item| is_visible_match(&***item, template, viewer));
-        let with_range = found.filter_map(|item| {
-            let position = item.position();
-            Some((
-                walk.ranges().position(|range| range.contains(&position))?,
-                item,
-            ))
+    fn scan(&self, template: &Template, viewer: &Viewer, walk: Walk, chunk: usize) -> Vec<&Arc<T>> {
+        let mut left = if self.is_scanned(chunk) {
+            usize::MAX
+        } else {
+            chunk
+        };
+        let all = under(&self.all, Projection::default(), walk).map(|(_, item)| item);
+        let examined = all.take_while(|item| {
+            let is_examined = left > 0;
+            left = left.saturating_sub(item.weight());
+            is_examined
         });
-        let mut found: Vec<_> = with_range.collect();
-        found.sort_by_key(|(range, _)| *range);
-        found.into_iter().map(|(_, item)| item).collect()
+        let found = examined.filter(|item| is_visible_match(&***item, template, viewer));
+        found.collect()
     }
 
     /// Counts the contents that match and that the viewer may see, grouped by their values at the
@@ -240,12 +247,18 @@ impl<T: Positioned> Group<T> {
         }
         let sponsor = self.next_sponsor(shape, client);
         if !self.shapes.contains_key(shape) {
-            self.begin(shape, client);
+            self.begin(shape, client, now);
         }
+        let is_temporary = self
+            .shapes
+            .get(shape)
+            .is_some_and(|index| index.is_temporary);
+        let is_temporary = is_temporary && !self.free_a_place(client, now);
         let Some(index) = self.shapes.get_mut(shape) else {
             return Build::Incomplete;
         };
         (index.sponsor, index.last_use) = (sponsor, now);
+        index.is_temporary = is_temporary;
         // Only the step that completes an index reports the eviction.
         let has_evicted = index.has_evicted && !index.is_complete();
         index.extend(&self.all, shape, chunk);
@@ -266,28 +279,66 @@ impl<T: Positioned> Group<T> {
         sponsor.filter(keeps).unwrap_or(user)
     }
 
-    /// Returns the number of indexes that a client key owns.
-    fn share_of(&self, client: &PublicKey) -> usize {
-        let indexes = self.shapes.values();
-        indexes.filter(|index| index.sponsor == *client).count()
+    /// Returns the indexes besides the temporary one.
+    fn kept(&self) -> impl Iterator<Item = (&Shape, &ShapeIndex<T>)> {
+        self.shapes.iter().filter(|(_, index)| !index.is_temporary)
     }
 
-    /// Adds an empty index. If the group is full, first evicts the least recently used index of the
-    /// client key with the largest share. Does nothing if all indexes are still being built.
-    fn begin(&mut self, shape: &Shape, client: PublicKey) {
-        let has_evicted = self.shapes.len() >= SHAPES_MAX;
-        if has_evicted {
-            let complete = self.shapes.iter().filter(|(_, index)| index.is_complete());
-            let evicted = complete.max_by_key(|(_, index)| {
-                let share = self.share_of(&index.sponsor) + usize::from(index.sponsor == client);
-                (share, Reverse(index.last_use))
-            });
-            let Some(evicted) = evicted.map(|(shape, _)| shape.clone()) else {
-                return;
-            };
-            self.shapes.remove(&evicted);
+    /// Returns the number of kept indexes that a client key owns.
+    pub(super) fn share_of(&self, client: &PublicKey) -> usize {
+        let indexes = self.kept();
+        indexes
+            .filter(|(_, index)| index.sponsor == *client)
+            .count()
+    }
+
+    /// Returns whether a shape has no complete index, and can get only the temporary one.
+    pub(super) fn is_crowded_out(&self, shape: &Shape, client: PublicKey, now: Time) -> bool {
+        match self.shapes.get(shape) {
+            Some(index) => index.is_temporary && !index.is_complete(),
+            None => self.kept().count() >= SHAPES_MAX && self.evictable(client, now).is_none(),
         }
-        let index = ShapeIndex::new(shape, client, has_evicted);
+    }
+
+    /// Returns the kept index that this client may evict: the least recently used index of the
+    /// client key with the largest share. The index must be unused, unless the eviction makes the
+    /// shares more equal.
+    fn evictable(&self, client: PublicKey, now: Time) -> Option<Shape> {
+        let own = self.share_of(&client);
+        let evictable = self.kept().filter_map(|(shape, index)| {
+            let share = self.share_of(&index.sponsor);
+            let is_unused = now.since(index.last_use) > IN_USE_FOR;
+            let may_evict = index.is_complete() && (is_unused || share > own + 1);
+            may_evict.then_some((share, Reverse(index.last_use), shape))
+        });
+        evictable.max().map(|(.., shape)| shape.clone())
+    }
+
+    /// Returns whether the group can keep a further index, if necessary after an eviction.
+    fn free_a_place(&mut self, client: PublicKey, now: Time) -> bool {
+        if self.kept().count() < SHAPES_MAX {
+            return true;
+        }
+        let evicted = self.evictable(client, now);
+        evicted.is_some_and(|shape| self.shapes.remove(&shape).is_some())
+    }
+
+    /// Adds an empty index. Does nothing if the shape must wait for the temporary index, which is
+    /// still being built.
+    fn begin(&mut self, shape: &Shape, client: PublicKey, now: Time) {
+        let before = self.shapes.len();
+        let is_temporary = !self.free_a_place(client, now);
+        if is_temporary {
+            self.shapes
+                .retain(|_, index| !index.is_temporary || !index.is_complete());
+            if self.shapes.len() > SHAPES_MAX {
+                return;
+            }
+        }
+        let index = ShapeIndex {
+            is_temporary,
+            ..ShapeIndex::new(shape, client, self.shapes.len() < before)
+        };
         self.shapes.insert(shape.clone(), index);
     }
 
@@ -318,6 +369,7 @@ impl<T: Positioned> ShapeIndex<T> {
             missing: Some(Unbounded),
             sponsor,
             has_evicted,
+            is_temporary: false,
             last_use: Time::ZERO,
         }
     }
@@ -404,11 +456,14 @@ pub(super) fn is_visible_match(
 }
 
 /// Returns the contents under one key in the order of a walk, each with the number of its range.
-fn under<T: Positioned>(
-    positions: &BTreeSet<Indexed<Projection, T>>,
+fn under<K, T: Positioned>(
+    positions: &BTreeSet<Indexed<K, T>>,
     key: Projection,
     walk: Walk,
-) -> impl Iterator<Item = (usize, &Arc<T>)> {
+) -> impl Iterator<Item = (usize, &Arc<T>)>
+where
+    Indexed<K, T>: Ord + Borrow<dyn IndexKey>,
+{
     walk.ranges().enumerate().flat_map(move |(number, range)| {
         let [from, to] = [range.0, range.1].map(|bound| bound.map(|position| At(key, position)));
         let range = (from.as_ref().map(At::as_key), to.as_ref().map(At::as_key));

@@ -17,6 +17,7 @@ use crate::ids::{ContentHash, PublicKey, SpaceName, VersionId};
 use crate::limits::CONTENT_OVERHEAD_BYTES;
 use crate::message::{CountRequest, ReadRequest};
 use crate::rank::{ReadOrder, tier_of};
+use crate::replica::context::PageRequest;
 use crate::replica::kernel::DurableState;
 use crate::replica::kernel::PresentContent;
 use crate::template::{Origin, Provenance, Template};
@@ -94,6 +95,17 @@ impl Indexes {
             .unwrap_or(true)
     }
 
+    /// Returns whether a client can get an index only in turn with other shapes.
+    pub(in crate::replica) fn is_crowded_out(
+        &self,
+        IndexId(id, shape): &IndexId,
+        client: PublicKey,
+        now: Time,
+    ) -> bool {
+        let group = self.groups.get(id);
+        group.is_some_and(|(group, _)| group.is_crowded_out(shape, client, now))
+    }
+
     /// Takes one step to build an index that this client needs. The caller must repeat this until
     /// the index is complete.
     pub(in crate::replica) fn build_index(
@@ -148,7 +160,8 @@ impl Indexes {
     /// Visits the contents that match and that the viewer may see, in the order of a read. Stops
     /// when the visitor has enough, or after `limit` uncontested contents. Contested versions do
     /// not count, because they must not hide other versions from a waiter. The limits on undecided
-    /// take requests keep the number of contested versions small.
+    /// take requests keep the number of contested versions small. Without an index, examines only
+    /// the contents of one step.
     pub(in crate::replica) fn visit_matches(
         &self,
         state: &DurableState,
@@ -160,12 +173,7 @@ impl Indexes {
     ) {
         let (space, template) = (&read.space, &read.template);
         if let Some(id) = named_version(state, template) {
-            let is_match = |held: &&PresentContent| is_visible_match(*held, template, viewer);
-            if let Some(held) = state
-                .packed(&id)
-                .find(is_match)
-                .filter(|_| id.space() == space)
-            {
+            if let Some(held) = named_content(state, &id, space, template, viewer) {
                 let is_contested = state.is_contested(&id);
                 let _ = visit(Match {
                     id: id.clone(),
@@ -179,7 +187,7 @@ impl Indexes {
             return;
         };
         let mut left = limit;
-        let ascending = group.matches(template, viewer, Walk::Around(order.start));
+        let ascending = group.matches(template, viewer, Walk::Around(order.start), self.chunk);
         for held in in_chunks(ascending, order) {
             let id = held.id();
             let is_contested = state.is_contested(&id);
@@ -199,18 +207,22 @@ impl Indexes {
     /// where the last page ended.
     pub(in crate::replica) fn page(
         &self,
-        space: &SpaceName,
-        template: &Template,
+        state: &DurableState,
+        listing: &PageRequest,
         viewer: &Viewer,
-        after: Option<Digest>,
         limit: usize,
     ) -> Vec<(Digest, VersionId, ContentHash)> {
+        let (space, template, after) = (&listing.space, &listing.template, listing.after);
+        let describe = |held: &PresentContent| (held.position().0, held.id(), held.hash());
+        if let Some(id) = named_version(state, template) {
+            let named = named_content(state, &id, space, template, viewer).map(describe);
+            return Vec::from_iter(named.filter(|(position, ..)| after < Some(*position)));
+        }
         let Some(group) = self.group_for(space, template) else {
             return Vec::new();
         };
-        let matches = group.matches(template, viewer, Walk::After(after));
-        let page = matches.map(|held| (held.position().0, held.id(), held.hash()));
-        page.take(limit).collect()
+        let matches = group.matches(template, viewer, Walk::After(after), self.chunk);
+        matches.map(|held| describe(held)).take(limit).collect()
     }
 
     /// Returns one page of a count, and where the next one begins. `limit` is the weight of
@@ -256,6 +268,21 @@ pub(in crate::replica) fn named_version(
     };
     let current = state.current(entry);
     (state.content_count(&current) <= 1).then_some(current)
+}
+
+/// Returns the content of a [named version](named_version), if it matches and the viewer may see it.
+fn named_content<'a>(
+    state: &'a DurableState,
+    id: &VersionId,
+    space: &SpaceName,
+    template: &Template,
+    viewer: &Viewer,
+) -> Option<&'a PresentContent> {
+    let is_match = |held: &&PresentContent| is_visible_match(*held, template, viewer);
+    state
+        .packed(id)
+        .find(is_match)
+        .filter(|_| id.space() == space)
 }
 
 /// Cuts the ranked contents into chunks of `spread` contents that do not cross a tier, and sorts

@@ -153,7 +153,7 @@ fn find(
     walk: Walk,
 ) -> Vec<HashPosition> {
     assert!(group.ensure_index(&Shape::of(template), viewer.key, Time::ZERO, INDEX_CHUNK));
-    let found = group.matches(template, viewer, walk);
+    let found = group.matches(template, viewer, walk, usize::MAX);
     found.map(|item| item.position()).collect()
 }
 
@@ -376,7 +376,9 @@ fn index_of_a_large_space_is_built_in_chunks() {
     assert_eq!(made(&mut index, &typed), 3);
     assert!(ensure(&mut index, &typed, 4));
     assert_eq!(
-        index.matches(&typed, &ANYBODY, Walk::After(None)).count(),
+        index
+            .matches(&typed, &ANYBODY, Walk::After(None), 4)
+            .count(),
         10
     );
     (10..20).for_each(|i| add(&mut index, i, 8 << 10));
@@ -413,13 +415,7 @@ fn index_h3_clients_share_a_bounded_number_of_shapes() {
     read(&mut group, modest, 0..2);
     read(&mut group, greedy, 20..100);
     read(&mut group, late, 100..200);
-    let share = |client| {
-        group
-            .shapes
-            .values()
-            .filter(|index| index.sponsor == client)
-            .count()
-    };
+    let share = |client| group.share_of(&client);
     assert_eq!([modest, greedy, late].map(share), [2, 7, 7]);
     assert!((0..2).all(|number| group.shapes.contains_key(&shape(number))));
 }
@@ -433,15 +429,11 @@ fn index_h10_builds_wait_for_a_free_place() {
     for number in 0..2 * SHAPES_MAX {
         assert!(!build(&mut group, &shape(number), client(number), 5));
     }
-    assert_eq!(group.shapes.len(), SHAPES_MAX);
-    assert!(build(&mut group, &shape(0), client(0), 5));
-    assert!(build(
-        &mut group,
-        &shape(SHAPES_MAX),
-        client(SHAPES_MAX),
-        10
-    ));
-    assert!(!group.shapes.contains_key(&shape(0)));
+    let (temporary, next) = (SHAPES_MAX, SHAPES_MAX + 1);
+    assert_eq!(group.shapes.len(), SHAPES_MAX + 1);
+    assert!(build(&mut group, &shape(temporary), client(temporary), 5));
+    assert!(build(&mut group, &shape(next), client(next), 10));
+    assert!(!group.shapes.contains_key(&shape(temporary)));
 }
 
 #[test]

@@ -1,0 +1,79 @@
+//! Tests of the client's window.
+
+use std::assert_matches;
+
+use bts_core::client::{Op, Outcome};
+use bts_core::content::NewTuple;
+use bts_core::expiry::Expiry;
+use bts_core::key;
+use bts_core::message::ReplyBody;
+use bts_core::time::Span;
+
+use crate::harness::{Harness, space, tuple};
+use crate::reports::{found, found_entry};
+use crate::steps::read;
+
+/// Returns a client whose window is full of `rdp`s.
+fn with_full_window() -> Harness {
+    let mut harness = Harness::of_four();
+    for _ in 0..1000 {
+        harness.rdp();
+    }
+    harness
+}
+
+#[test]
+fn window_r74_queued_time_counts_only_while_earlier_operations_finish() {
+    let mut harness = with_full_window();
+    let last = harness.rdp();
+    let reads = harness.reads();
+    assert!(reads.len() <= 4 * 512, "{}", reads.len());
+    harness.pass_ms(100);
+    assert_eq!(harness.client.queued_time(last), Span::default());
+    harness.replies(0..3, reads[0].1, &found_entry(&harness.entry(1)));
+    assert_matches!(harness.outcome(), Outcome::Found(_));
+    assert_eq!(harness.client.queued_time(last), Span::from_millis(100));
+    assert!(!harness.reads().is_empty(), "the next operation begins");
+}
+
+#[test]
+fn window_r74_retransmissions_need_slots() {
+    let mut harness = with_full_window();
+    harness.sent();
+    harness.pass_ms(1500);
+    assert!(harness.sent().is_empty());
+}
+
+#[test]
+fn window_r74_blocked_reads_hold_no_slot() {
+    let mut harness = Harness::of_four();
+    for number in 0..1000 {
+        harness.invoke(read(tuple(number).into(), true));
+        let (request, _) = harness.read_request();
+        // The faulty replica 3 does not answer.
+        harness.replies(0..3, request, &found(Vec::new()));
+    }
+    harness.out(tuple(1));
+    let (_, request, _) = harness.outs()[0].clone();
+    harness.replies(0..3, request, &ReplyBody::Ack);
+    assert_matches!(harness.outcome(), Outcome::Written(..));
+}
+
+#[test]
+fn window_r74_renewal_bypasses_the_queue() {
+    let mut harness = with_full_window();
+    harness.sent();
+    let mut lease = NewTuple::from(key::tuple("lease", Some(true.into())));
+    lease.attributes.get_or_insert_default().expiry = Some(Expiry {
+        ttl_ms: 1000,
+        written_at_ms: 0,
+        parent: None,
+    });
+    harness.invoke(Op::CompareAndSwap {
+        id: key::id(&space(), "lease", 0),
+        hash: key::UNWRITTEN,
+        replacement: Some(lease),
+        partial_content: None,
+    });
+    harness.take_request();
+}
