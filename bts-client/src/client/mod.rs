@@ -1,5 +1,6 @@
 //! The client: connects to all replicas of a cluster, and gives access to its spaces.
 
+pub(crate) mod awaited;
 pub(crate) mod combining;
 pub(crate) mod local_queues;
 pub(crate) mod transfers;
@@ -37,12 +38,12 @@ use crate::driver::operation::{
 };
 use crate::driver::process::Process;
 use crate::driver::replicas::ConnectionTable;
-use crate::entries::awaited::Awaited;
 use crate::error::{Effect, Error, Forked, LinkState};
 use crate::runtime::calls::{CallState, Dependent};
 use crate::runtime::host;
 use crate::runtime::lru::SharedLru;
 use crate::runtime::shutdown::Shutdown;
+use awaited::Awaited;
 
 /// How long the client waits before the first retransmission of an unanswered request.
 const RESEND_DELAY: Span = Span::from_millis(250);

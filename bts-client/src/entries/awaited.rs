@@ -1,24 +1,21 @@
 //! Lets many calls that each wait for one entry share a watch. A waiter for each entry would exceed
 //! the limit of the client key at the replicas.
 
-use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
-use std::sync::Mutex;
 use std::time::Duration;
 
-use bts_core::ids::{SpaceName, VersionId};
+use bts_core::ids::VersionId;
 use bts_core::template::Template;
-use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 
 use super::Entries;
 use super::watch::{Observed, Watch, WatchOptions};
+use crate::client::awaited::{Group, GroupId, Wakeup};
 use crate::config::Timeout;
 use crate::error::Error;
 use crate::runtime::mutex::lock;
 
-/// Number of calls of a client that have waiters of their own, which save a round trip.
-const DIRECT_MAX: usize = 256;
 /// The watch does not report the removal of an entry that never matched. After each interval, the
 /// calls of this many entries therefore poll, in rotation.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -26,57 +23,11 @@ const POLLED_AT_ONCE: usize = 256;
 /// If a poll finds a removed entry, all calls poll, but at most once in this time.
 const POLL_ALL_INTERVAL: Duration = Duration::from_secs(10);
 
-type GroupId = (SpaceName, Template);
-type Notifier = oneshot::Sender<Result<Wakeup, Error>>;
-
-/// The calls of a client that wait for entries.
-#[derive(Debug)]
-pub(crate) struct Awaited {
-    direct: Semaphore,
-    groups: Mutex<BTreeMap<GroupId, Group>>,
-}
-
-/// The calls that share one watch.
-#[derive(Debug, Default)]
-struct Group {
-    calls: BTreeMap<VersionId, Vec<Notifier>>,
-    is_watched: bool,
-    /// Whether a poll has found a removed entry, which suggests that others are removed too.
-    has_removal: bool,
-}
-
-/// Why a call should read its entry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wakeup {
-    MayMatch,
-    Poll,
-}
-
 /// The state of an awaited entry.
 pub(crate) enum Polled<T> {
     Pending,
     Ready(T),
     Removed,
-}
-
-impl Default for Awaited {
-    fn default() -> Self {
-        Self {
-            direct: Semaphore::new(DIRECT_MAX),
-            groups: Mutex::default(),
-        }
-    }
-}
-
-impl Awaited {
-    /// Returns the right to wait with a waiter of one's own, unless too many calls do so.
-    pub(crate) fn direct(&self) -> Option<SemaphorePermit<'_>> {
-        self.direct.try_acquire().ok()
-    }
-
-    fn with_group<R>(&self, id: &GroupId, act: impl FnOnce(&mut Group) -> R) -> Option<R> {
-        lock(&self.groups).get_mut(id).map(act)
-    }
 }
 
 impl Entries {
@@ -192,20 +143,6 @@ impl Entries {
                 group.wake(entry, Wakeup::Poll);
             }
             last_polled = polled.get(POLLED_AT_ONCE - 1).cloned();
-        }
-    }
-}
-
-impl Group {
-    fn wake(&mut self, entry: &VersionId, wakeup: Wakeup) {
-        for call in self.calls.remove(entry).into_iter().flatten() {
-            let _ = call.send(Ok(wakeup));
-        }
-    }
-
-    fn wake_all(&mut self, wakeup: Wakeup) {
-        for call in std::mem::take(&mut self.calls).into_values().flatten() {
-            let _ = call.send(Ok(wakeup));
         }
     }
 }

@@ -109,7 +109,7 @@ pub enum ClientBody {
     Count(CountRequest),
     /// Requests one page of the spaces whose names follow `after`. The replica replies `Spaces`.
     Spaces { after: Option<SpaceName> },
-    /// Like `List`, but the page has only the contents that have a rank. Needs
+    /// Like `List`, but the page has only the contents that have a rank (R-4.6a). Needs
     /// [`LIST_IDS_VERSION`] of the protocol.
     ListIds {
         space: SpaceName,

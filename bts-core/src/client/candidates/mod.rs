@@ -288,7 +288,7 @@ impl Candidates {
             let is_of_other = view.reports.values().all(|report| report.is_reserved);
             let free_at = Some(view.first_seen + RESERVED_WAIT).filter(|at| step.now < *at);
             let free_at = free_at.filter(|_| self.is_take && is_of_other);
-            if let Some(until) = view.awaits_offers(step.now).or(free_at) {
+            if let Some(until) = view.expects_offers_until(step.now).or(free_at) {
                 wake.at(until);
                 continue;
             }

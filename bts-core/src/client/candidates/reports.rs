@@ -191,7 +191,7 @@ impl Candidates {
     /// offers, because the offers of other replicas may still be in flight.
     fn withdraw(&mut self, step: &mut Step<'_>, from: ReplicaId) {
         self.views.retain(|_, view| {
-            if view.awaits_offers(step.now).is_some() {
+            if view.expects_offers_until(step.now).is_some() {
                 return true;
             }
             view.reports.remove(&from);

@@ -73,7 +73,7 @@ impl VersionView {
     }
 
     /// Returns until when the client waits for further offers of the version, if it still does.
-    pub(super) fn awaits_offers(&self, now: Time) -> Option<Time> {
+    pub(super) fn expects_offers_until(&self, now: Time) -> Option<Time> {
         self.offered_until.filter(|until| now < *until)
     }
 

@@ -164,11 +164,14 @@ impl Sent {
         let is_outdated = demand.matches == Matches::Unknown || self.reading.needs_credit(step);
         let must_renew = self.has_reported && is_outdated && demand.wants_offers();
         let count = demand.count_of_waiter(step.shared.options.candidates.into());
+        let spread = step.shared.spreads.size(&demand.key.query, step.now);
+        let is_same =
+            count == self.reading.count() && spread == self.reading.candidates.order.spread;
         if served_at != self.served_at {
             self.served_at = served_at;
             self.reading.on_progress(step);
         }
-        if must_renew && (count != self.reading.count() || self.reading.has_slow_source(step)) {
+        if must_renew && (!is_same || self.reading.has_slow_source(step)) {
             return Progress::Ended;
         }
         if must_renew && step.acquire_slot() {

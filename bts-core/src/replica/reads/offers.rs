@@ -187,7 +187,10 @@ impl Readers {
             let Some((turn, named)) = self.next_offer(ctx, id, &mut tuples, &key, made) else {
                 continue;
             };
-            self.reservations.reserve(id, turn.1, ctx.now, until, false);
+            // In a wait queue, the later offers are open to all who get them.
+            if offers.made.is_empty() || !id.is_key() {
+                self.reservations.reserve(id, turn.1, ctx.now, until, false);
+            }
             offers.first.get_or_insert((turn.1.0, ctx.now));
             made.count += 1;
             made.last = Some(turn);

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::waiters::WaiterKey;
-use crate::ids::{ClientId, PublicKey, RequestId, VersionId};
+use crate::ids::{ClientId, PublicKey, RequestId, Session, VersionId};
 use crate::limits::RESERVATIONS_PER_SESSION_MAX;
 use crate::replica::id_map::IdMap;
 use crate::time::{Span, Time};
@@ -21,7 +21,7 @@ pub(in crate::replica) struct Reservations {
     all: IdMap<Reservation>,
     /// The connected sessions, each with its reservations in the order in which they end.
     sessions: BTreeMap<ClientId, BTreeSet<(Time, VersionId)>>,
-    /// When each client key last took a tuple that it did not create.
+    /// When each client key last took a tuple that it did not create, while it had reservations.
     took_at: BTreeMap<PublicKey, Time>,
     penalized_until: BTreeMap<PublicKey, Time>,
 }
@@ -147,7 +147,14 @@ impl Reservations {
         self.pass_on(id, taker, now);
         if id.creator().is_some_and(|creator| *creator != taker) {
             self.penalized_until.remove(&taker);
-            self.took_at.insert(taker, now);
+            let session = |number| ClientId {
+                key: taker,
+                session: Session(number),
+            };
+            let mut sessions = self.sessions.range(session(0)..=session(u64::MAX));
+            if sessions.any(|(_, reserved)| !reserved.is_empty()) {
+                self.took_at.insert(taker, now);
+            }
         }
     }
 

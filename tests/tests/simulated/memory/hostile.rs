@@ -301,6 +301,13 @@ impl Attack {
                 candidates: self.rng.one_of([1, u8::MAX]),
                 full: ReplicaId(0),
             }),
+            Action::List if self.sent.contains("list") && !self.sent.contains("list_ids") => {
+                ClientBody::ListIds {
+                    space,
+                    template,
+                    after: None,
+                }
+            }
             Action::List => ClientBody::List {
                 space,
                 template,
