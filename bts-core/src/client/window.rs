@@ -177,6 +177,11 @@ impl Window {
         }
     }
 
+    /// Halves the window, because a correct replica had too little memory for an operation.
+    pub(super) fn on_congestion(&mut self) {
+        self.operations.shrink(self.operations.size / 2);
+    }
+
     /// Forgets an operation whose duration says nothing about the load.
     pub(super) fn forget(&mut self, op: OperationId) {
         self.dequeue(op);

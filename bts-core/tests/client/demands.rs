@@ -30,7 +30,8 @@ fn demand_r43c_one_read_and_few_signatures_serve_many_takes() {
     harness.replies(0..4, request, &found(entries));
     let mut takes = harness.takes();
     takes.retain(|(to, ..)| *to == 0);
-    let signed = takes.chunk_by(|one, next| one.2.take.signature == next.2.take.signature);
+    let signed =
+        takes.chunk_by(|one, next| one.2.take.signature.of_root == next.2.take.signature.of_root);
     assert!(signed.count() <= 2);
     let mut ids: Vec<_> = takes
         .iter()

@@ -45,6 +45,7 @@ fn take_is_lost_if_f_plus_1_replicas_say_so() {
     assert!(harness.sent().is_empty());
     harness.reply(1, request, removed(&lost));
     harness.assert_pending();
+    harness.answer_read(0..3, &next);
     let sent = harness.sent();
     let takes = sent.iter().filter_map(|sent| match &sent.body {
         ClientBody::Take(take) => Some(payload_of(&take.take)),
@@ -270,5 +271,5 @@ fn take_sends_a_valid_content_although_one_was_forged() {
         .takes()
         .into_iter()
         .filter_map(|(.., take)| take.content);
-    assert!(contents.any(|content| content.0 == entry.content));
+    assert!(contents.any(|content| content == entry.content));
 }

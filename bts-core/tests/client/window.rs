@@ -6,11 +6,11 @@ use bts_core::client::{Op, Outcome};
 use bts_core::content::NewTuple;
 use bts_core::expiry::Expiry;
 use bts_core::key;
-use bts_core::message::ReplyBody;
+use bts_core::message::{ClientBody, ReplyBody, Since};
 use bts_core::time::Span;
 
 use crate::harness::{Harness, space, tuple};
-use crate::reports::{found, found_entry};
+use crate::reports::{empty, found, found_entry};
 use crate::steps::read;
 
 /// Returns a client whose window is full of `rdp`s.
@@ -34,6 +34,34 @@ fn window_r74_queued_time_counts_only_while_earlier_operations_finish() {
     assert_matches!(harness.outcome(), Outcome::Found(_));
     assert_eq!(harness.client.queued_time(last), Span::from_millis(100));
     assert!(!harness.reads().is_empty(), "the next operation begins");
+}
+
+#[test]
+fn window_r73_shrinks_if_f_plus_1_replicas_evict_an_absence_check() {
+    for (evicting, is_halved) in [(1, false), (2, true)] {
+        let (mut harness, request) = Harness::reading();
+        harness.replies(0..4, request, &empty(1));
+        let round_2 = harness.sent_of(|body| match *body {
+            ClientBody::StillEmpty { check, nonce } => Some((check, nonce)),
+            _ => None,
+        });
+        for (replica, request, (check, nonce)) in round_2.into_iter().take(evicting) {
+            let since = Since::UnknownCheck;
+            harness.reply(
+                replica,
+                request,
+                ReplyBody::EmptySince {
+                    nonce,
+                    check,
+                    since,
+                },
+            );
+        }
+        for _ in 0..300 {
+            harness.rdp();
+        }
+        assert_eq!(harness.reads().len() < 4 * 200, is_halved);
+    }
 }
 
 #[test]

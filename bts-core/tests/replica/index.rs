@@ -231,6 +231,18 @@ fn index_r73_further_shape_evicts_no_index_in_use() {
     assert!(answered(&world, request) > Some(0), "a scan finds a match");
 }
 
+#[test]
+fn index_r73_sessions_of_a_key_take_turns() {
+    let (mut world, _) = with_20_tasks();
+    let (busy, other) = (world.session(1, 100), world.session(1, 101));
+    let reads = [0, 1, 2].map(|number| world.send(&busy, 0, read(shaped(number), ReadMode::Rdp)));
+    let request = world.send(&other, 0, read(numbered(3), ReadMode::Rdp));
+    while answered(&world, request).is_none() {
+        assert!(build_chunk(&mut world));
+    }
+    assert_eq!(answered(&world, reads[2]), None);
+}
+
 /// clients can read even if the disk is full.
 #[test]
 fn index_r33_is_built_even_if_the_disk_is_full() {

@@ -150,3 +150,35 @@ fn reservation_r44_offer_passes_on_when_its_in_is_cancelled() {
     world.pass_ms(1);
     assert_eq!(world.pushes(&second), 1);
 }
+
+#[test]
+fn reservation_b4_cancellation_does_not_excuse_an_ignored_offer() {
+    let (mut world, [writer, idle, worker]) = World::with_clients(&[0]);
+    let waiter = world.send(&idle, 0, read(any("task"), ReadMode::In));
+    world.out(&writer, 0, task(0), &[0]);
+    world.send(&worker, 0, read(any("task"), ReadMode::In));
+    world.send(&idle, 0, ClientBody::Cancel { waiter });
+    world.pass_ms(1);
+    world.send(&idle, 0, read(any("task"), ReadMode::In));
+    let before = world.pushes(&idle);
+    world.out_tasks(&writer, 1..=10, &[0]);
+    world.pass_ms(100);
+    assert_eq!(world.pushes(&idle), before);
+}
+
+#[test]
+fn reservation_r44_one_late_take_does_not_stretch_the_offers_of_others() {
+    let (mut world, [late, first, second]) = World::with_clients(&[0]);
+    let own = world.out(&late, 0, task(0), &[0]);
+    world.find_tasks(&late, ReadMode::ReserveNow);
+    world.pass_ms(30_000);
+    let take = late.take(&own, 1);
+    world.ask_vote(&late, 0, &take);
+    world.receive_decision(&take);
+    for waiter in [&first, &second] {
+        world.send(waiter, 0, read(any("task"), ReadMode::In));
+    }
+    world.out(&late, 1, task(1), &[0]);
+    world.pass(RESERVATION.times(8));
+    assert_eq!((world.pushes(&first), world.pushes(&second)), (1, 1));
+}

@@ -83,7 +83,8 @@ where
         }
     }
 
-    /// Returns whether the queue of a client, or the queues of its key, are half full.
+    /// Returns whether the queue of a client, or the queues of its key, are half full. A client
+    /// with an empty queue is not affected by the other sessions of its key.
     fn is_congested(&mut self, client: &ClientId) -> bool {
         let check = &self.queue_check;
         if check.congested.contains(&client.key) && (self.clock)() > check.at + CHECK_INTERVAL {
@@ -95,8 +96,8 @@ where
             .connections
             .send_queue_bytes_per_connection;
         let connection = self.clients.get(client);
-        connection.is_some_and(|connection| connection.writer.queued_bytes() > limit / 2)
-            || self.queue_check.congested.contains(&client.key)
+        let queued = connection.map_or(0, |connection| connection.writer.queued_bytes());
+        queued > limit / 2 || (queued > 0 && self.queue_check.congested.contains(&client.key))
     }
 
     fn check_queues(&mut self) {

@@ -1,7 +1,6 @@
 //! The files of large values on the disks of the replicas (R-8.13, R-8.14, R-8.15, R-8.16, R-8.18,
 //!
 
-use std::assert_matches;
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -360,7 +359,9 @@ async fn file_is_closed_to_a_client_that_knows_its_hash() -> Outcome {
     };
     let ask = async |client, request| ask(&link(&cluster, client, 0), request).await;
     let get = FileRequest::Get(file, 0);
-    assert_matches!(ask(1, get.clone()).await, FileReply::Block(_));
+    // Replica 0 may receive the anchor after the write has ended.
+    let served = async || matches!(ask(1, get.clone()).await, FileReply::Block(_)).then_some(());
+    until("the replica serves the file to its writer", served).await;
     assert_eq!(ask(2, get).await, FileReply::Lacks(MissingReason::Absent));
     let refused = FileReply::Refused(FileRefusal::Forbidden);
     assert_eq!(ask(2, FileRequest::Pin(0)).await, refused);

@@ -19,7 +19,9 @@ use crate::client::timer::Wake;
 use crate::hash::{Domain, Hasher};
 use crate::ids::{AbsenceCheckId, ReplicaId, ReplicaSet, RequestId, SpaceName};
 use crate::limits::NOTIFICATIONS_PER_WAITER_MAX;
-use crate::message::{Candidate, ClientBody, ReadMode, ReadRequest, Refused, Reply, ReplyBody};
+use crate::message::{
+    Candidate, ClientBody, ReadMode, ReadRequest, Refused, Reply, ReplyBody, Since,
+};
 use crate::rank::ReadOrder;
 use crate::template::Template;
 use crate::time::Time;
@@ -48,6 +50,8 @@ pub(super) struct Reading {
     /// report.
     has_reported: ReplicaSet,
     absence: Absence,
+    /// The replicas that have evicted an absence check of this read.
+    evicted_by: ReplicaSet,
     refusals: Refusals,
     /// The reason, once `f+1` replicas refuse.
     refused: Option<Refused>,
@@ -129,6 +133,7 @@ impl Reading {
             answers: Answers::new(),
             has_reported: ReplicaSet::default(),
             absence: Absence::new(),
+            evicted_by: ReplicaSet::default(),
             refusals: Refusals::default(),
             refused: None,
             timing: ReadTiming::new(step.now),
@@ -293,6 +298,12 @@ impl Reading {
                 check,
                 since,
             } => {
+                if since == Since::UnknownCheck
+                    && self.evicted_by.insert(from)
+                    && self.evicted_by.len() == step.size().weak_quorum()
+                {
+                    step.shared.window.on_congestion();
+                }
                 if self.absence.on_empty_since(from, nonce, check, since) {
                     self.answers.remove(&from);
                     step.ask_again(self.request, [from]);

@@ -91,6 +91,11 @@ impl Supply {
     fn on_batch_over(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Progress {
         let demand = demand_of(step);
         if !demand.is_active(step.now, step.timeout()) {
+            if let Stage::Sent(sent) = &self.stage
+                && sent.reading.is_answered(step)
+            {
+                sent.report_matches(step);
+            }
             return Progress::Ended;
         }
         if let Some(until) = demand.lingers_until(step.timeout()) {

@@ -56,6 +56,8 @@ struct Builder {
     /// The index that is being built or whose reads are being answered, and the number of chunks so
     /// far.
     build: Option<(IndexId, u64)>,
+    /// The session that caused the last build. The sessions of a key take turns.
+    session: Option<Session>,
     /// The earliest time for the next build.
     cooldown: Time,
 }
@@ -125,7 +127,7 @@ impl DeferredForIndex {
         ready.iter().filter_map(|read| self.remove(read)).collect()
     }
 
-    /// Continues the build of a client key, or begins the index that the key's first waiting read
+    /// Continues the build of a client key, or begins the index that the next of its sessions
     /// needs. Returns some of the key's reads if the index is complete. An eviction starts a
     /// cooldown before the key's next build, because otherwise a client with many template shapes
     /// could keep the replica busy.
@@ -140,8 +142,15 @@ impl DeferredForIndex {
             (ClientId { key, session }, RequestId(number))
         };
         let reads = self.waiting.range(at(0)..=at(u64::MAX));
-        let first = || Some((reads.clone().next()?.1.wanted.clone(), 0));
         let builder = self.builders.entry(key).or_default();
+        let first = || {
+            let later = reads
+                .clone()
+                .find(|((from, _), _)| Some(from.session) > builder.session);
+            let ((from, _), waiting) = later.or_else(|| reads.clone().next())?;
+            builder.session = Some(from.session);
+            Some((waiting.wanted.clone(), 0))
+        };
         let Some((wanted, chunks)) = builder.build.take().or_else(first) else {
             return Vec::new();
         };

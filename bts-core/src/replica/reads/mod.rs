@@ -163,7 +163,8 @@ impl Readers {
         let waiter = self.remove_waiter(key);
         // A client leaves the wait queue of a key before it swaps the offered version.
         if waiter.is_some_and(|waiter| waiter.mode == ReadMode::In && !waiter.space.holds_keys()) {
-            for id in self.reservations.release(key, ctx.now) {
+            let is_contested = |id: &_| ctx.state().is_contested(id);
+            for id in self.reservations.release(key, ctx.now, is_contested) {
                 self.offer_now(ctx, &id);
             }
         }

@@ -285,7 +285,9 @@ impl Readers {
             .filter(|(client, _)| *client == by)
             .map(|first| first.1);
         if let Some(since) = offered_at.or_else(|| self.reservations.awaited_since(id, by)) {
-            self.answer_time.note(ctx.now.since(since));
+            // One late client must not delay the offers to all others.
+            let longest = self.answer_time.bound().max(ctx.options.reservation);
+            self.answer_time.note(ctx.now.since(since).min(longest));
         }
         if self.has_wait_queue(id) || self.is_awaited(ctx, take) {
             ctx.mark_urgent(id);

@@ -35,8 +35,8 @@ struct Reservation {
     until: Time,
     /// Whether another client asked for the version meanwhile.
     is_wanted: bool,
-    /// Whether the client has cancelled its read, which is no reason for a penalty.
-    is_released: bool,
+    /// Whether the client has cancelled its read, because it takes another version.
+    is_excused: bool,
     /// Whether the client takes the version as soon as it can. A client that prefetches one version
     /// may answer later.
     is_timed: bool,
@@ -112,7 +112,7 @@ impl Reservations {
             since: now,
             until,
             is_wanted: false,
-            is_released: false,
+            is_excused: false,
             is_timed,
         };
         self.all.insert(id.clone(), reservation);
@@ -121,11 +121,20 @@ impl Reservations {
         }
     }
 
-    /// Ends the reservations of a cancelled read. Returns their versions.
-    pub(super) fn release(&mut self, (client, request): WaiterKey, now: Time) -> Vec<VersionId> {
+    /// Ends the reservations of a cancelled read, and returns their versions. This avoids a penalty
+    /// only if the session is taking a reserved version of another creator.
+    pub(super) fn release(
+        &mut self,
+        (client, request): WaiterKey,
+        now: Time,
+        is_contested: impl Fn(&VersionId) -> bool,
+    ) -> Vec<VersionId> {
         let Some(reserved) = self.sessions.get_mut(&client) else {
             return Vec::new();
         };
+        let is_taking =
+            |(_, id): &(_, VersionId)| id.creator() != Some(&client.key) && is_contested(id);
+        let is_excused = reserved.iter().any(is_taking);
         let is_of_read = |(until, id): &(Time, VersionId)| {
             *until > now && self.all.get(id).is_some_and(|held| held.request == request)
         };
@@ -135,7 +144,7 @@ impl Reservations {
             reserved.insert((now, id.clone()));
             if let Some(held) = self.all.get_mut(id) {
                 held.until = now;
-                held.is_released = true;
+                held.is_excused = is_excused;
             }
         }
         released
@@ -179,7 +188,7 @@ impl Reservations {
     fn pass_on(&mut self, id: &VersionId, next: PublicKey, now: Time) {
         if let Some(held) = self.all.get(id).filter(|_| !id.is_key()) {
             let key = held.client.key;
-            let was_ignored = held.until <= now && !held.is_released;
+            let was_ignored = held.until <= now && !held.is_excused;
             let is_busy = self.took_at.get(&key).is_some_and(|at| *at > held.since);
             if was_ignored && !is_busy && key != next {
                 self.penalized_until.insert(key, now + PENALTY);
