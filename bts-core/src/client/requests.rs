@@ -205,7 +205,7 @@ impl Requests {
     }
 
     /// Returns the replicas that owe an operation a reply.
-    pub(super) fn awaited_by(&self, operation: OperationId) -> ReplicaSet {
+    pub(super) fn owed_to(&self, operation: OperationId) -> ReplicaSet {
         let awaited = self.of(operation).flat_map(|(_, open)| {
             let asked = open.bodies.keys().copied();
             asked.filter(|to| !open.answered.contains(*to) && !open.postponed.contains(*to))

@@ -137,7 +137,7 @@ impl Shared {
         let size = self.options.configuration.size();
         let is_busy = self.after_batch.contains(&op_id)
             || self.batcher.is_signing(op_id)
-            || self.requests.awaited_by(op_id).len() > size.faults();
+            || self.requests.owed_to(op_id).len() > size.faults();
         if !is_busy {
             self.window.on_answered(op_id, now, self.rtt.min_rtt());
         }

@@ -284,7 +284,7 @@ impl Readers {
         let offered_at = first
             .filter(|(client, _)| *client == by)
             .map(|first| first.1);
-        if let Some(since) = offered_at.or_else(|| self.reservations.awaited_since(id, by)) {
+        if let Some(since) = offered_at.or_else(|| self.reservations.timed_since(id, by)) {
             // One late client must not delay the offers to all others.
             let longest = self.answer_time.bound().max(ctx.options.reservation);
             self.answer_time.note(ctx.now.since(since).min(longest));

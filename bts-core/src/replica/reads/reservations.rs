@@ -67,7 +67,7 @@ impl Reservations {
     }
 
     /// Returns since when the replica has waited for this client to take a version.
-    pub(super) fn awaited_since(&self, id: &VersionId, client: ClientId) -> Option<Time> {
+    pub(super) fn timed_since(&self, id: &VersionId, client: ClientId) -> Option<Time> {
         let held = self.all.get(id)?;
         (held.client == client && held.is_timed).then_some(held.since)
     }
