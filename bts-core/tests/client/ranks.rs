@@ -53,7 +53,7 @@ fn ranks_r47_one_replica_cannot_change_the_order() {
 fn ranks_r47_spread_grows_with_losses_and_shrinks_with_time() {
     let mut harness = Harness::of_four();
     let handle = harness.take(false, None);
-    for (seq, spread) in (0..).zip([1, 8, 64, 512, 1024, 1024]) {
+    for (seq, spread) in (0..).zip([1, 32, 256, 1024, 1024]) {
         let (request, read) = harness.read_request();
         assert_eq!(read.spread, spread);
         let entry = harness.ranked(seq, seq);

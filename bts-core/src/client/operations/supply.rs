@@ -137,15 +137,12 @@ impl Sent {
         let waits = demand.key.waits;
         let is_needed = demand.first_take().is_some_and(|take| take < self.later);
         let has_progressed = self.has_delivered || demand.served_at() != self.served_at;
-        // Competitors for ranked versions get differing lists, so a waiter would fare no better.
-        let is_spread = self.reading.candidates.order.spread > 1;
-        if (!waits || is_spread) && is_needed && !has_progressed {
+        if !waits && is_needed && !has_progressed {
             let is_batch = self.reading.mode().reserves_all();
             if is_batch && self.reading.expects_ready(step, wake) {
                 return Progress::Continues;
             }
-            let ended_before = if waits { OperationId(0) } else { self.later };
-            return self.search(step, ended_before, wake);
+            return self.search(step, self.later, wake);
         }
         if self.reading.expects_ready(step, wake) {
             // Replicas defer a read while its matches are contested, which a waiter need not await.

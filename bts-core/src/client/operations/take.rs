@@ -134,8 +134,10 @@ impl Take {
                 let demand = shared.demands.change(step.op_id);
                 demand.on_lost(seen_at, step.now);
                 if is_ranked(&choice) {
-                    // Competitors probably want the next versions too.
-                    shared.spreads.widen(&demand.key.query, step.now, 1);
+                    // Competitors probably want the other candidates too.
+                    shared
+                        .spreads
+                        .widen(&demand.key.query, step.now, CANDIDATES_PER_TAKE);
                 }
             }
             AttemptOutcome::Refused(refused) => {
