@@ -22,6 +22,7 @@ mod watch_tally;
 
 use std::fmt::Debug;
 
+use crate::client::demands::Query;
 use crate::client::op::{Op, Outcome, WatchEvent};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
@@ -97,6 +98,21 @@ pub(super) enum Cancelled {
     Detached(Outcome),
 }
 
+fn begin_count(
+    step: &mut Step<'_>,
+    (space, template): Query,
+    by: Vec<u8>,
+) -> Result<Count, Malformed> {
+    template.check_grouping(&by)?;
+    let first = CountRequest {
+        space,
+        template,
+        by,
+        from: 0,
+    };
+    Ok(Count::begin(step, first))
+}
+
 /// Begins an operation. Fails before anything is sent if a tuple or template is malformed.
 pub(super) fn begin(
     step: &mut Step<'_>,
@@ -140,16 +156,7 @@ pub(super) fn begin(
             space,
             template,
             by,
-        } => {
-            template.check_grouping(&by)?;
-            let first = CountRequest {
-                space,
-                template,
-                by,
-                from: 0,
-            };
-            Box::new(Count::begin(step, first))
-        }
+        } => Box::new(begin_count(step, (space, template), by)?),
         Op::Spaces { after } => Box::new(Spaces::begin(step, after)),
         Op::Inspect => Box::new(Inspect::begin(step)),
         Op::Settle => Box::new(Settle::begin(step)),
