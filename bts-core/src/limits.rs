@@ -124,7 +124,7 @@ pub const REPORTED_WAITERS_MAX: usize = 128;
 /// count separately.
 pub const WAITING_SHAPES_PER_CLIENT_MAX: usize = 32;
 /// Maximum number of versions that a replica reports to a waiter before its client repeats the
-/// request.
+/// request. A waiter that serves up to four takes gets this number for each.
 pub const NOTIFICATIONS_PER_WAITER_MAX: u32 = 16;
 /// Maximum number of reservations of a session.
 pub const RESERVATIONS_PER_SESSION_MAX: usize = 256;

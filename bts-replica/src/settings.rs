@@ -124,8 +124,8 @@ pub struct ConnectionLimits {
     pub send_queue_bytes_per_client: usize,
     /// Limit on the unsent bytes for all clients, checked at the same intervals.
     pub send_queue_bytes_total: usize,
-    /// A client is disconnected if it reads none of its queued replies for this time, or up to twice
-    /// this time.
+    /// A client is disconnected if it reads none of its queued replies for this time, or up to
+    /// twice this time.
     pub send_timeout: Duration,
 }
 

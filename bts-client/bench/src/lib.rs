@@ -93,7 +93,8 @@ async fn measure_all(
     if options.sweep {
         return sweep::run(&environment.worker().await?.space, print).await;
     }
-    let (mut report, mut all) = (Report::new(options, environment.size()), Vec::new());
+    let mut report = Report::new(options, environment.size());
+    let mut all = Vec::new();
     print(&report.describe_setup())?;
     report.bytes_per_tuple = environment.fill().await?;
     print(&report.head())?;

@@ -13,8 +13,11 @@ use crate::tuples::{Tag, any_of, tuple, with_number};
 
 /// The numbers of concurrent calls. The last one is compared with the best of the others.
 const AT_ONCE: [usize; 4] = [8, 64, 512, 4096];
-/// The tuple sizes in bytes, each with the number of calls of a measurement.
-const JOBS: [(u32, u64); 2] = [(64, 8192), (30_000, 4096)];
+/// The tuple sizes in bytes, each with the maximum number of calls of a measurement.
+const JOBS: [(u32, u64); 2] = [(64, 16_384), (30_000, 4096)];
+
+/// Maximum number of calls for each concurrent one, which shortens the slow measurements.
+const CALLS_IN_A_ROW: u64 = 64;
 
 #[derive(Clone, Copy, Debug)]
 enum Call {
@@ -28,7 +31,8 @@ enum Call {
     Take,
 }
 
-/// Each call uses the tuples that the calls before it have left. Calls without a name are not shown.
+/// Each call uses the tuples that the calls before it have left. Calls without a name are not
+/// shown.
 const CALLS: [(Call, Option<&str>); 9] = [
     (Call::Out, Some("out")),
     (Call::Rdp, Some("rdp")),
@@ -69,7 +73,9 @@ impl Call {
         (size, calls): (u32, u64),
         at_once: usize,
     ) -> Result<f64, BenchError> {
-        let (began, next) = (Instant::now(), Arc::new(AtomicU64::new(0)));
+        let calls = calls.min(at_once as u64 * CALLS_IN_A_ROW);
+        let began = Instant::now();
+        let next = Arc::new(AtomicU64::new(0));
         let mut working = JoinSet::new();
         for _ in 0..at_once {
             let (space, next) = (space.clone(), next.clone());

@@ -1,8 +1,8 @@
-//! FIFO queues for the calls of one client that use the same key, so that they do not compete at the
-//! replicas.
+//! FIFO queues for the calls of one client that use the same key, so that they do not compete at
+//! the replicas.
 //!
-//! A queue is only a hint. If a call keeps its turn for long, the next call proceeds too, because the
-//! program may not be polling the first one.
+//! A queue is only a hint. If a call keeps its turn for long, the next call proceeds too, because
+//! the program may not be polling the first one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -46,7 +46,7 @@ struct Queue {
 pub(crate) struct Turn {
     queues: LocalQueues,
     id: VersionId,
-    /// `None` if no call has received the turn.
+    /// `None` if no other call waits for the end of this turn.
     number: Option<u64>,
     work: CallState,
 }
@@ -142,6 +142,19 @@ impl Turn {
     /// default timeouts of the waiting calls.
     pub(crate) fn finish(self) {
         self.work.note_served();
+    }
+
+    /// Ends the turn, and lets all waiting calls proceed at once.
+    pub(crate) fn admit_all(self) {
+        let queue = lock(&self.queues.0).by_key.remove(&self.id);
+        for call in queue.into_iter().flat_map(|queue| queue.waiting) {
+            let _ = call.send(Turn {
+                queues: self.queues.clone(),
+                id: self.id.clone(),
+                number: None,
+                work: self.work.clone(),
+            });
+        }
     }
 }
 

@@ -68,9 +68,9 @@ impl Entries {
         self.shared.check_process()?;
         let mut groups = lock(&self.shared.awaited.groups);
         if !groups.contains_key(id) {
-            let (entries, id) = (self.with_timeout(Timeout::Never), id.clone());
+            let entries = self.with_timeout(Timeout::Never);
             groups.insert(id.clone(), Group::default());
-            self.shared.spawn(entries.serve_group(id))?;
+            self.shared.spawn(entries.serve_group(id.clone()))?;
         }
         let group = groups.get_mut(id).expect("the group was just inserted");
         let (sender, receiver) = oneshot::channel();

@@ -2,15 +2,14 @@
 
 use std::future::ready;
 
-use bts_core::client::{ListedPart, Op, Outcome};
+use bts_core::client::{Op, Outcome};
 use bts_core::hash::Digest;
 use bts_core::ids::VersionId;
 use bts_core::template::Origin;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::{Entries, READS_AT_ONCE, is_in_part, placeholder, unexpected};
+use super::{Entries, READS_AT_ONCE, is_in_part, parts_of, placeholder, unexpected};
 use crate::error::Error;
-use crate::runtime::calls;
 use crate::template::Template;
 
 impl Entries {
@@ -22,36 +21,32 @@ impl Entries {
             let all = self.list_including_partial(template);
             return all.try_fold(0, |count, _| ready(Ok(count + 1))).await;
         }
-        let mut count = 0;
-        let mut after = None;
-        loop {
-            let part = self.list_ids(&template, after).await?;
-            let checks = stream::iter(part.changed)
-                .map(|entry| self.has_version_in(entry, &template, after, part.end));
-            let present: Vec<_> = checks.buffer_unordered(READS_AT_ONCE).try_collect().await?;
-            count += part.ids.len() + present.into_iter().filter(|is_present| *is_present).count();
-            if part.end.is_none() {
-                return Ok(count as u64);
-            }
-            after = part.end;
-            calls::note_progress();
-        }
+        let counts = parts_of(|after| self.count_part(&template, after));
+        counts
+            .try_fold(0, |sum, count| ready(Ok(sum + count)))
+            .await
     }
 
-    async fn list_ids(
+    /// Counts the part of a listing at this cursor. Also returns the cursor of the next part.
+    async fn count_part(
         &self,
         template: &Template,
         after: Option<Digest>,
-    ) -> Result<ListedPart, Error> {
+    ) -> Result<(u64, Option<Digest>), Error> {
         let op = Op::ListIds {
             space: self.name.clone(),
             template: template.clone(),
             after,
         };
-        match self.run(op).await? {
-            Outcome::Listed(part) => Ok(part),
+        let part = match self.run(op).await? {
+            Outcome::Listed(part) => part,
             other => unexpected(&other),
-        }
+        };
+        let checks = stream::iter(part.changed)
+            .map(|entry| self.has_version_in(entry, template, after, part.end));
+        let add = |count, is_present| ready(Ok(count + u64::from(is_present)));
+        let checks = checks.buffer_unordered(READS_AT_ONCE);
+        Ok((checks.try_fold(part.ids.len() as u64, add).await?, part.end))
     }
 
     /// Lists one entry with its content. Returns whether it belongs to this part of a listing.

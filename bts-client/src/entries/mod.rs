@@ -189,7 +189,12 @@ impl Entries {
             Some(is_sealed) => is_sealed,
             None => self.is_sealed().await? || known.get_or_set(space, false),
         };
-        turn.finish();
+        if is_sealed {
+            // The client does not remember this answer, so each waiting call needs its own read.
+            turn.admit_all();
+        } else {
+            turn.finish();
+        }
         Ok(is_sealed)
     }
 
@@ -443,20 +448,12 @@ impl Entries {
         partial: Partial,
     ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<> {
         let (entries, placeholder) = (self.clone(), placeholder());
-        let parts = stream::try_unfold(Some(None), move |next| {
+        let parts = parts_of(move |after| {
             let (entries, template) = (entries.clone(), template.clone());
-            async move {
-                let Some(after) = next else {
-                    return Ok::<_, Error>(None);
-                };
-                let (part, end) = entries.list_part(template, after, partial).await?;
-                if end.is_some() {
-                    calls::note_progress();
-                }
-                Ok(Some((stream::iter(part).map(Ok), end.map(Some))))
-            }
+            async move { entries.list_part(template, after, partial).await }
         });
         parts
+            .map_ok(|part| stream::iter(part).map(Ok))
             .try_flatten()
             .try_filter(move |found| ready(found.tuple != placeholder))
     }
@@ -627,6 +624,26 @@ impl Entries {
         }
         self.shared.result_of(ended)
     }
+}
+
+/// Returns all parts of a listing. `read` returns the part at a cursor, and the cursor of the next
+/// part, if there is one.
+fn parts_of<P, F: Future<Output = Result<(P, Option<Digest>), Error>>>(
+    read: impl Fn(Option<Digest>) -> F,
+) -> impl Stream<Item = Result<P, Error>> {
+    stream::try_unfold(Some(None), move |next| {
+        let reading = next.map(&read);
+        async move {
+            let Some(reading) = reading else {
+                return Ok(None);
+            };
+            let (part, end) = reading.await?;
+            if end.is_some() {
+                calls::note_progress();
+            }
+            Ok(Some((part, end.map(Some))))
+        }
+    })
 }
 
 /// Returns whether a version belongs to the part of a listing between these cursors.

@@ -139,8 +139,8 @@ impl CallState {
         state.queued = (state.queued + waited).min(at_most).max(state.queued);
     }
 
-    /// Notes that this work, which serves a queue of calls, has finished a call. The other calls have
-    /// been queued all the time.
+    /// Notes that this work, which serves a queue of calls, has finished a call. The other calls
+    /// have been queued all the time.
     pub(crate) fn note_served(&self) {
         self.add_queued(Duration::MAX / 2);
     }

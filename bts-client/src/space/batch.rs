@@ -268,9 +268,9 @@ impl<M: Mode> Space<M> {
     }
 
     /// Counts the tuples that [`rd_all`](Self::rd_all) would return, and also the matches that this
-    /// client cannot convert or decode. The call takes time proportional to the count, but not to the
-    /// size of the tuples, because the client checks the id of each tuple. Faulty replicas can therefore neither invent tuples nor hide
-    /// tuples that are present throughout the call.
+    /// client cannot convert or decode. The call takes time proportional to the count, but not to
+    /// the size of the tuples, because the client checks the id of each tuple. Faulty replicas can
+    /// therefore neither invent tuples nor hide tuples that are present throughout the call.
     ///
     /// # Errors
     ///

@@ -1,4 +1,5 @@
-//! Many concurrent calls of one client. The tests count bytes and waiters instead of measuring time.
+//! Many concurrent calls of one client. The tests count bytes and waiters instead of measuring
+//! time.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

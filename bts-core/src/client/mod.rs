@@ -9,6 +9,7 @@ mod demands;
 mod op;
 mod operations;
 mod optimizations;
+mod recent;
 mod reconfigure;
 mod replies;
 mod requests;
@@ -254,8 +255,8 @@ impl Client {
         all.flat_map(|running| running.answered.clone()).collect()
     }
 
-    /// Returns the operation to which an open request belongs, unless it runs in the background. The
-    /// read of a demand belongs to its oldest take.
+    /// Returns the operation to which an open request belongs, unless it runs in the background.
+    /// The read of a demand belongs to its oldest take.
     pub fn handle_of(&self, request: RequestId) -> Option<Handle> {
         let op_id = self.shared.requests.operation_of(request)?;
         let handle_of = |op_id| self.running.get(&op_id)?.handle;
@@ -393,6 +394,9 @@ impl Client {
         match outcome {
             Some(outcome) => self.end(now, op_id, outcome, out),
             None => {
+                if running.is_urgent {
+                    self.shared.window.forget(op_id);
+                }
                 self.shared.release_if_answered(op_id, now);
                 self.set_timer(op_id);
             }

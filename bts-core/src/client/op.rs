@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::window::Queue;
 use crate::codec;
 use crate::content::{Attributes, Content, NewTuple};
 use crate::hash::Digest;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, SpaceName, VersionId};
 use crate::key;
 use crate::message::{FoundVersion, JournalEvent, Refused, SpaceUsage, StatusReport};
+use crate::state::State;
 use crate::template::Template;
 use crate::time::Span;
 use crate::tuple::Field;
@@ -237,15 +239,23 @@ impl Op {
         })
     }
 
-    /// Returns whether the operation bypasses the window. Leases, claims and heartbeats are renewed
-    /// by swaps whose replacements expire.
-    pub(super) fn is_urgent(&self) -> bool {
+    /// Returns the queue in which the operation waits to begin, or `None` if it bypasses the window.
+    pub(super) fn queue(&self) -> Option<Queue> {
+        let expires = |new: &NewTuple| new.attributes.iter().any(|new| new.expiry.is_some());
+        let is_staged =
+            |new: &NewTuple| matches!(State::of(new.attributes.as_ref()), State::Staged { .. });
         match self {
+            // Leases, claims and heartbeats are renewed by swaps whose replacements expire.
             Self::CompareAndSwap {
                 replacement: Some(new),
                 ..
-            } => new.attributes.iter().any(|new| new.expiry.is_some()),
-            other => matches!(other, Self::Inspect | Self::Settle),
+            } if expires(new) => None,
+            Self::Inspect | Self::Settle => None,
+            // These finish what earlier operations have begun. If commits waited for new claims, the
+            // renewals of the unfinished claims would use up the cluster.
+            Self::CompareAndSwap { .. } => Some(Queue::Resumed),
+            Self::Out { new, .. } if is_staged(new) => Some(Queue::Resumed),
+            _ => Some(Queue::New),
         }
     }
 

@@ -47,7 +47,8 @@ impl Client {
         let op_id = self.shared.new_operation_id();
         self.handles.extend(handle.map(|handle| (handle, op_id)));
         let window = &mut self.shared.window;
-        let may_begin = op.is_urgent() || window.enter(op_id, Queue::New, op.written_bytes(), now);
+        let enter = |queue| window.enter(op_id, queue, op.written_bytes(), now);
+        let may_begin = op.queue().is_none_or(enter);
         let queued = Queued {
             handle,
             op,
@@ -142,7 +143,7 @@ impl Client {
 
     fn begin(&mut self, now: Time, op_id: OperationId, mut queued: Queued, out: &mut Outputs) {
         let waited = queued.report(self.shared.window.progress_at());
-        let is_urgent = queued.op.is_urgent();
+        let is_urgent = queued.op.queue().is_none();
         let mut step = Step {
             now,
             op_id,

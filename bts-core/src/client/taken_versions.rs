@@ -1,7 +1,8 @@
 //! Prevents the operations of one client from competing for the same version of an entry.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::recent::Recent;
 use super::requests::OperationId;
 use crate::ids::VersionId;
 use crate::time::Time;
@@ -19,9 +20,7 @@ pub(super) struct TakenVersions {
     /// Operations whose wait is over.
     unblocked: BTreeSet<OperationId>,
     /// The versions that this client has tried to take, and that are removed.
-    removed: BTreeMap<VersionId, Winner>,
-    /// The ids in `removed`, the oldest first.
-    order: VecDeque<VersionId>,
+    removed: Recent<Winner, REMOVED_MAX>,
     /// Declined versions that their callers may take by themselves, each with the end of its loan.
     lent: BTreeMap<VersionId, Time>,
     loan_ends: BTreeSet<(Time, VersionId)>,
@@ -45,16 +44,16 @@ impl TakenVersions {
     }
 
     pub(super) fn on_taken(&mut self, id: &VersionId) {
-        self.on_removed(id, Winner::This);
+        self.removed.insert(id, Winner::This);
     }
 
     /// Notes that another client has taken a version.
     pub(super) fn on_lost(&mut self, id: &VersionId) {
-        self.on_removed(id, Winner::Other);
+        self.removed.insert(id, Winner::Other);
     }
 
-    /// Keeps takes from choosing a version until [`end_loan`](Self::end_loan), the end of an attempt
-    /// to take it, or this time.
+    /// Keeps takes from choosing a version until [`end_loan`](Self::end_loan), the end of an
+    /// attempt to take it, or this time.
     pub(super) fn lend(&mut self, id: &VersionId, until: Time) {
         if let Some(earlier) = self.lent.insert(id.clone(), until) {
             self.loan_ends.remove(&(earlier, id.clone()));
@@ -103,7 +102,7 @@ impl TakenVersions {
 
     /// Returns whether an attempt of this client has shown that the version is removed.
     pub(super) fn is_removed(&self, id: &VersionId) -> bool {
-        self.removed.contains_key(id)
+        self.removed.get(id).is_some()
     }
 
     /// Returns whether an attempt of this client has lost the version to another client.
@@ -113,16 +112,5 @@ impl TakenVersions {
 
     pub(super) fn next_unblocked(&mut self) -> Option<OperationId> {
         self.unblocked.pop_first()
-    }
-
-    fn on_removed(&mut self, id: &VersionId, winner: Winner) {
-        if self.removed.insert(id.clone(), winner).is_none() {
-            self.order.push_back(id.clone());
-        }
-        if self.order.len() > REMOVED_MAX
-            && let Some(oldest) = self.order.pop_front()
-        {
-            self.removed.remove(&oldest);
-        }
     }
 }

@@ -2,9 +2,9 @@
 //! 6817).
 //!
 //! An operation holds a *slot* of the window while more than `f` replicas owe it a reply. A blocked
-//! `rd` therefore holds none, and faulty replicas cannot fill the window. Operations that do not fit
-//! wait in a local queue, because at a replica or on a link they would delay the renewals of leases.
-//! The window grows while operations finish quickly, and shrinks otherwise.
+//! `rd` therefore holds none, and faulty replicas cannot fill the window. Operations that do not
+//! fit wait in a local queue, because at a replica or on a link they would delay the renewals of
+//! leases. The window grows while operations finish quickly, and shrinks otherwise.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,8 @@ const STALLED_FRACTION: usize = 4;
 /// The queues in which operations wait for a slot, in the order of their priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Queue {
-    /// Operations that have begun, and have a further request or a retransmission to send.
+    /// Operations that have a further request or a retransmission to send, or that finish the work
+    /// of earlier operations.
     Resumed,
     /// Operations that poll, because replicas refuse them temporarily or have not answered in time.
     Stalled,
@@ -161,8 +162,8 @@ impl Window {
         }
     }
 
-    /// Frees the slot of an operation that replicas have answered, and adapts the window. The window
-    /// grows only while operations are queued.
+    /// Frees the slot of an operation that replicas have answered, and adapts the window. The
+    /// window grows only while operations are queued.
     pub(super) fn on_answered(&mut self, op: OperationId, now: Time, min_rtt: Span) {
         let Some(slot) = self.release(op).filter(|slot| slot.has_sent) else {
             return;
@@ -182,7 +183,7 @@ impl Window {
         self.operations.shrink(self.operations.size / 2);
     }
 
-    /// Forgets an operation whose duration says nothing about the load.
+    /// Forgets an operation that bypasses the window, or whose duration says nothing about the load.
     pub(super) fn forget(&mut self, op: OperationId) {
         self.dequeue(op);
         self.release(op);
@@ -193,8 +194,8 @@ impl Window {
         (!self.places.is_empty()).then_some(self.review_at)
     }
 
-    /// Frees the slots that have been held for too long. `timeout` is the time within which a quorum
-    /// usually answers.
+    /// Frees the slots that have been held for too long. `timeout` is the time within which a
+    /// quorum usually answers.
     pub(super) fn time_out_slots(&mut self, now: Time, timeout: Span) {
         let timeout = SLOT_TIMEOUT_MIN.max(timeout.times(2));
         self.review_at = now + timeout;

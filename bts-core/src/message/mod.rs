@@ -25,7 +25,9 @@ use crate::ids::{
     AbsenceCheckId, Ballot, ContentHash, PublicKey, ReplicaId, RequestId, SpaceName, TakeHash,
     TakeNumber, VersionId,
 };
-use crate::limits::{CANDIDATES_MAX, RESERVED_AT_ONCE_MAX};
+use crate::limits::{
+    CANDIDATES_MAX, CANDIDATES_PER_TAKE, NOTIFICATIONS_PER_WAITER_MAX, RESERVED_AT_ONCE_MAX,
+};
 use crate::state::State;
 use crate::template::{Provenance, Template};
 use crate::tuple::Tuple;
@@ -205,6 +207,24 @@ impl ReadMode {
             RESERVED_AT_ONCE_MAX
         } else {
             CANDIDATES_MAX
+        }
+    }
+
+    /// Returns how many consecutive entries of a writer are offered together to a waiter that
+    /// requests `count` versions.
+    pub(crate) fn run(self, count: usize) -> u32 {
+        match self {
+            Self::In => count.div_ceil(CANDIDATES_PER_TAKE) as u32,
+            _ => 1,
+        }
+    }
+
+    /// Returns how many new matches a replica reports to such a waiter, until the client repeats
+    /// its request.
+    pub(crate) fn credit(self, count: usize) -> u32 {
+        match self {
+            Self::Reserve => count as u32,
+            _ => NOTIFICATIONS_PER_WAITER_MAX * self.run(count),
         }
     }
 

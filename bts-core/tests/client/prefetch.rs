@@ -188,7 +188,8 @@ fn take_r43_operation_continues_when_another_take_is_refused() {
 }
 
 /// Runs an `inp` at replicas that hold these entries, and that answer its reads before they vote.
-/// Returns the number of versions that each read requested, and whether the take had to wait for one.
+/// Returns the number of versions that each read requested, and whether the take had to wait for
+/// one.
 fn inp(harness: &mut Harness, held: &mut Vec<Entry>) -> (Vec<u8>, bool) {
     harness.take(false, None);
     let (mut counts, mut take, mut has_waited) = (Vec::new(), None, false);

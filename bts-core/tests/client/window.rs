@@ -87,21 +87,47 @@ fn window_r74_blocked_reads_hold_no_slot() {
     assert_matches!(harness.outcome(), Outcome::Written(..));
 }
 
-#[test]
-fn window_r74_renewal_bypasses_the_queue() {
-    let mut harness = with_full_window();
-    harness.sent();
-    let mut lease = NewTuple::from(key::tuple("lease", Some(true.into())));
-    lease.attributes.get_or_insert_default().expiry = Some(Expiry {
-        ttl_ms: 1000,
+/// Writes a key. With a TTL, the write looks like a renewal.
+fn write_key(harness: &mut Harness, name: &str, ttl_ms: Option<u64>) {
+    let mut new = NewTuple::from(key::tuple(name, Some(true.into())));
+    new.attributes.get_or_insert_default().expiry = ttl_ms.map(|ttl_ms| Expiry {
+        ttl_ms,
         written_at_ms: 0,
         parent: None,
     });
     harness.invoke(Op::CompareAndSwap {
-        id: key::id(&space(), "lease", 0),
+        id: key::id(&space(), name, 0),
         hash: key::UNWRITTEN,
-        replacement: Some(lease),
+        replacement: Some(new),
         partial_content: None,
     });
+}
+
+#[test]
+fn window_r74_renewal_bypasses_the_queue() {
+    let mut harness = with_full_window();
+    harness.sent();
+    write_key(&mut harness, "lease", Some(1000));
+    harness.take_request();
+}
+
+#[test]
+fn window_r74_renewals_hold_no_slot() {
+    let mut harness = Harness::of_four();
+    for number in 0..300 {
+        write_key(&mut harness, &format!("lease {number}"), Some(1000));
+    }
+    harness.sent();
+    harness.rdp();
+    harness.read_request();
+}
+
+#[test]
+fn window_r74_compare_and_swap_overtakes_new_operations() {
+    let mut harness = with_full_window();
+    let reads = harness.reads();
+    write_key(&mut harness, "key", None);
+    assert!(harness.sent().is_empty());
+    harness.replies(0..3, reads[0].1, &found_entry(&harness.entry(1)));
     harness.take_request();
 }

@@ -179,6 +179,28 @@ fn reservation_r44_one_late_take_does_not_stretch_the_offers_of_others() {
         world.send(waiter, 0, read(any("task"), ReadMode::In));
     }
     world.out(&late, 1, task(1), &[0]);
-    world.pass(RESERVATION.times(8));
+    world.pass(RESERVATION);
+    world.pass_ms(10);
     assert_eq!((world.pushes(&first), world.pushes(&second)), (1, 1));
+}
+
+#[test]
+fn offers_r44_to_waiters_with_four_takes_come_in_runs_of_four() {
+    let (mut world, [writer, first, second]) = World::with_clients(&[0]);
+    let mut request = read(any("task"), ReadMode::In);
+    if let ClientBody::Read(read) = &mut request {
+        read.candidates = 16;
+    }
+    world.send(&first, 0, request.clone());
+    world.send(&second, 0, request);
+    for run in 0..16 {
+        world.out_tasks(&writer, 4 * run..4 * run + 4, &[0]);
+        world.pass_ms(2);
+        assert_eq!(world.pushes(&first) % 4, 0);
+    }
+    let pushes = [&first, &second].map(|waiter| world.pushes(waiter));
+    assert!(
+        pushes[0] + pushes[1] == 64 && !pushes.contains(&0),
+        "{pushes:?}"
+    );
 }

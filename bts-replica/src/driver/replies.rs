@@ -2,9 +2,9 @@
 //!
 //! There are limits for the queue of a connection, for the queues of one client key, and for all
 //! queues together. Above half of a limit, the driver drops long answers, which the client requests
-//! again. Only a client that does not read can then reach a limit with its other replies. The driver
-//! finds the client key with the most queued bytes, and disconnects that key's session with the
-//! longest queue.
+//! again. Only a client that does not read can then reach a limit with its other replies. The
+//! driver finds the client key with the most queued bytes, and disconnects that key's session with
+//! the longest queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -8,10 +8,11 @@ pub(super) mod view;
 mod writeback;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use super::step::Step;
 use super::timer::Wake;
+use crate::client::recent::Recent;
 use crate::content::Attributes;
 use crate::hash::Digest;
 use crate::ids::{ReplicaSet, SpaceName, VersionId};
@@ -37,9 +38,7 @@ pub(super) struct Candidates {
     /// Whether the operation looks for versions to take.
     pub(super) is_take: bool,
     pub(super) views: BTreeMap<VersionId, VersionView>,
-    pub(super) dropped: BTreeMap<VersionId, Dropped>,
-    /// The ids in `dropped`, the oldest first.
-    dropped_order: VecDeque<VersionId>,
+    pub(super) dropped: Recent<Dropped, DROPPED_MAX>,
     pub(super) order: ReadOrder,
 }
 
@@ -60,8 +59,7 @@ impl Candidates {
             is_take,
             order: ReadOrder::EXACT,
             views: BTreeMap::new(),
-            dropped: BTreeMap::new(),
-            dropped_order: VecDeque::new(),
+            dropped: Recent::default(),
         }
     }
 
@@ -86,8 +84,8 @@ impl Candidates {
         }
     }
 
-    /// Like [`keep_listed`](Self::keep_listed), for replicas that send only ranked contents. Returns
-    /// the versions, each with whether it is present.
+    /// Like [`keep_listed`](Self::keep_listed), for replicas that send only ranked contents.
+    /// Returns the versions, each with whether it is present.
     pub(super) fn listed_ids(
         &self,
         step: &Step<'_>,
@@ -342,7 +340,7 @@ impl Candidates {
             step.tell(view.reports.keys().copied(), removed);
             view.close_requests(step);
         }
-        self.remember(id, Dropped::Removed);
+        self.dropped.insert(id, Dropped::Removed);
     }
 
     /// Drops a version that `f+1` replicas refuse to store.
@@ -350,18 +348,7 @@ impl Candidates {
         if let Some(mut view) = self.views.remove(id) {
             view.close_requests(step);
         }
-        self.remember(id, Dropped::Refused);
-    }
-
-    fn remember(&mut self, id: &VersionId, why: Dropped) {
-        if self.dropped.insert(id.clone(), why).is_none() {
-            self.dropped_order.push_back(id.clone());
-        }
-        if self.dropped_order.len() > DROPPED_MAX
-            && let Some(oldest) = self.dropped_order.pop_front()
-        {
-            self.dropped.remove(&oldest);
-        }
+        self.dropped.insert(id, Dropped::Refused);
     }
 
     /// Returns the versions that meet `required`, each with its position. If the content of one of
@@ -422,10 +409,9 @@ mod tests {
         let mut candidates = Candidates::new(space.clone(), Template::new(Vec::new()), true);
         let last = DROPPED_MAX as u64;
         for seq in (0..=last).rev() {
-            candidates.remember(&id(seq), Dropped::Refused);
+            candidates.dropped.insert(&id(seq), Dropped::Refused);
         }
-        assert_eq!(candidates.dropped.len(), DROPPED_MAX);
-        assert!(candidates.dropped.contains_key(&id(0)));
-        assert!(!candidates.dropped.contains_key(&id(last)));
+        let kept = (0..=last).filter(|seq| candidates.dropped.get(&id(*seq)).is_some());
+        assert!(kept.eq(0..last));
     }
 }

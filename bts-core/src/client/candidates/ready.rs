@@ -1,5 +1,5 @@
-//! Moves candidates to the stock of a demand (R-4.3c). A version is *ready* if `q` replicas report it
-//! as uncontested and as reserved for no other client, and the client has its content.
+//! Moves candidates to the stock of a demand (R-4.3c). A version is *ready* if `q` replicas report
+//! it as uncontested and as reserved for no other client, and the client has its content.
 
 use super::Candidates;
 use super::view::Required;
@@ -33,7 +33,8 @@ impl Candidates {
         ready.into_iter().filter_map(remove).collect()
     }
 
-    /// Fetches the contents of the versions that are otherwise ready. Returns whether there are any.
+    /// Fetches the contents of the versions that are otherwise ready. Returns whether there are
+    /// any.
     pub(in crate::client) fn fetch_for_ready(
         &mut self,
         step: &mut Step<'_>,

@@ -44,8 +44,8 @@ impl Candidates {
         Some(())
     }
 
-    /// Adds a new match that a replica has reported to a waiter. The client waits for the reports of
-    /// other replicas until `resolve_at`.
+    /// Adds a new match that a replica has reported to a waiter. The client waits for the reports
+    /// of other replicas until `resolve_at`.
     pub(in crate::client) fn add_offer(
         &mut self,
         step: &mut Step<'_>,

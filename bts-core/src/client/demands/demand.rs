@@ -218,8 +218,8 @@ impl Demand {
         count > 1 && (self.queue.len() > 1 || self.is_contended(now) || count > CANDIDATES_MAX)
     }
 
-    /// Returns how many versions a waiter requests, given the number for a lone take. This tells the
-    /// replicas how many consecutive offers the demand can use.
+    /// Returns how many versions a waiter requests, given the number for a lone take. This tells
+    /// the replicas how many consecutive offers the demand can use.
     pub(in crate::client) fn count_of_waiter(&self, of_one: usize) -> usize {
         (of_one * self.takes_max).min(CANDIDATES_MAX)
     }
@@ -319,8 +319,8 @@ impl Demand {
         })
     }
 
-    /// Returns how many versions the demand should request now. It waits until three quarters of the
-    /// prefetched versions are used, so that few reads serve many takes.
+    /// Returns how many versions the demand should request now. It waits until three quarters of
+    /// the prefetched versions are used, so that few reads serve many takes.
     fn missing(&self, window: usize) -> usize {
         let prefetches = self.is_looping && self.matches == Matches::Plenty;
         let ahead = if prefetches { self.prefetch } else { 0 };
@@ -337,7 +337,7 @@ impl Demand {
     /// Returns how long a version stays in the stock.
     fn fresh_for(&self, now: Time, timeout: Span) -> Span {
         if self.is_contended(now) {
-            return FRESH_FOR.max(timeout.times(2));
+            return FRESH_FOR.max(timeout.times(4));
         }
         let to_use_up = timeout.times(self.prefetch as u64);
         FRESH_FOR_ALONE.max(to_use_up).plus(self.lag)

@@ -1,5 +1,5 @@
-//! Demands (R-4.3c). The takes of one client for one template wait in a local queue, and share their
-//! reads, like the consumers of one AMQP channel share its prefetch count.
+//! Demands (R-4.3c). The takes of one client for one template wait in a local queue, and share
+//! their reads, like the consumers of one AMQP channel share its prefetch count.
 //!
 //! | file | responsibility |
 //! |---|---|

@@ -30,8 +30,14 @@ pub(in crate::client) struct ReadyVersion {
 /// Ranked versions come first, followed by the others in the order of their arrival.
 #[derive(Debug, Default)]
 pub(in crate::client) struct Stock {
-    /// Each version with its sort key and its bytes.
-    versions: VecDeque<(u64, usize, ReadyVersion)>,
+    versions: VecDeque<Stocked>,
+}
+
+#[derive(Debug)]
+struct Stocked {
+    version: ReadyVersion,
+    sort_key: u64,
+    tuple_bytes: usize,
 }
 
 impl ReadyVersion {
@@ -58,35 +64,48 @@ impl Stock {
 
     /// Returns the memory of the versions. Each tuple is kept decoded and signed.
     pub(super) fn bytes(&self) -> usize {
-        let of_version = |(_, bytes, _): &(_, usize, _)| 2 * bytes + size_of::<ReadyVersion>();
+        let of_version = |stocked: &Stocked| 2 * stocked.tuple_bytes + size_of::<Stocked>();
         self.versions.iter().map(of_version).sum()
     }
 
     /// Adds a version, unless the stock has it. Returns the length of its tuple.
     pub(super) fn add(&mut self, version: ReadyVersion) -> usize {
-        let bytes = codec::encoded_len(&version.content.tuple);
-        if self.versions.iter().all(|(.., kept)| kept.id != version.id) {
-            let key = if version.content.is_ranked() {
+        let tuple_bytes = codec::encoded_len(&version.content.tuple);
+        if self
+            .versions
+            .iter()
+            .all(|kept| kept.version.id != version.id)
+        {
+            let sort_key = if version.content.is_ranked() {
                 version.content.position(&version.id).head()
             } else {
                 UNRANKED
             };
-            let index = self.versions.partition_point(|(other, ..)| *other <= key);
-            self.versions.insert(index, (key, bytes, version));
+            let index = self
+                .versions
+                .partition_point(|other| other.sort_key <= sort_key);
+            self.versions.insert(
+                index,
+                Stocked {
+                    version,
+                    sort_key,
+                    tuple_bytes,
+                },
+            );
         }
-        bytes
+        tuple_bytes
     }
 
     pub(super) fn pop(&mut self) -> Option<ReadyVersion> {
-        let (.., version) = self.versions.pop_front()?;
-        Some(version)
+        Some(self.versions.pop_front()?.version)
     }
 
     pub(super) fn first(&self) -> Option<&ReadyVersion> {
-        self.versions.front().map(|(.., version)| version)
+        self.versions.front().map(|stocked| &stocked.version)
     }
 
     pub(super) fn drop_where(&mut self, is_dropped: impl Fn(&ReadyVersion) -> bool) {
-        self.versions.retain(|(.., version)| !is_dropped(version));
+        self.versions
+            .retain(|stocked| !is_dropped(&stocked.version));
     }
 }

@@ -32,8 +32,8 @@ pub(super) struct List {
     candidates: Candidates,
     /// The progress of each replica. Empty once no more pages are requested.
     pages: BTreeMap<ReplicaId, ListProgress>,
-    /// The listed versions that this client knows to be removed, and the versions that were candidates
-    /// when the client stopped requesting pages.
+    /// The listed versions that this client knows to be removed, and the versions that were
+    /// candidates when the client stopped requesting pages.
     listed: Vec<VersionId>,
     refusals: Refusals,
     began: Time,

@@ -18,16 +18,12 @@ use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::hash::{Domain, Hasher};
 use crate::ids::{AbsenceCheckId, ReplicaId, ReplicaSet, RequestId, SpaceName};
-use crate::limits::NOTIFICATIONS_PER_WAITER_MAX;
 use crate::message::{
     Candidate, ClientBody, ReadMode, ReadRequest, Refused, Reply, ReplyBody, Since,
 };
 use crate::rank::ReadOrder;
 use crate::template::Template;
 use crate::time::Time;
-
-/// A waiter renews its credit after this many offers, so that the credit rarely runs out.
-const RENEWED_AFTER_OFFERS: u32 = NOTIFICATIONS_PER_WAITER_MAX * 5 / 8;
 
 /// The search for a matching version, which reads and takes share.
 #[derive(Debug)]
@@ -182,7 +178,8 @@ impl Reading {
 
     /// Returns whether a correct replica has used most of the waiter's credit.
     pub(super) fn needs_credit(&self, step: &Step<'_>) -> bool {
-        self.correct_replica_answers(step, |answer| answer.offers >= RENEWED_AFTER_OFFERS)
+        let most = self.mode.credit(self.count) * 5 / 8;
+        self.correct_replica_answers(step, |answer| answer.offers >= most)
     }
 
     fn correct_replica_answers(&self, step: &Step<'_>, is_so: impl Fn(&Answer) -> bool) -> bool {
@@ -286,7 +283,7 @@ impl Reading {
                 self.has_reported.insert(from);
                 self.answers.entry(from).and_modify(|answer| {
                     answer.may_change = true;
-                    answer.offers = NOTIFICATIONS_PER_WAITER_MAX;
+                    answer.offers = u32::MAX;
                 });
             }
             ReplyBody::Refused(refused) if is_round_1 => {
@@ -349,7 +346,7 @@ impl Reading {
     /// Notes that a take has got a version. Resets the backoff of the read, and drops the old
     /// candidates, which other clients have probably taken.
     pub(super) fn on_progress(&mut self, step: &mut Step<'_>) {
-        self.timing.repeat_soon(step.now);
+        self.timing.reset_backoff(step.now, step.timeout().times(4));
         self.candidates.drop_old(step);
     }
 

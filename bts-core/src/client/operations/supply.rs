@@ -43,6 +43,8 @@ struct Sent {
     has_reported: bool,
     /// When a take last got a version, as far as the supply has noticed.
     served_at: Option<Time>,
+    /// Whether a take has got a version since the waiter's latest read.
+    has_served: bool,
 }
 
 /// Whether a supply is still of use.
@@ -63,14 +65,14 @@ impl Supply {
 
     /// Sends the read, unless the demand has enough versions by now.
     fn send(&mut self, step: &mut Step<'_>) -> Progress {
-        let (now, window) = (step.now, step.shared.window.size());
+        let window = step.shared.window.size();
         let candidates = usize::from(step.shared.options.candidates);
         let demand = step.shared.demands.change(step.op_id);
         let (mode, count) = match self.role {
             Role::Waiter => (ReadMode::In, demand.count_of_waiter(candidates)),
             Role::Read => match demand.begin_read(step.op_id, window) {
                 0 => return Progress::Ended,
-                count if demand.must_reserve(count, now) => (ReadMode::ReserveNow, count),
+                count if demand.must_reserve(count, step.now) => (ReadMode::ReserveNow, count),
                 count => (ReadMode::Inp, count.max(candidates)),
             },
         };
@@ -82,6 +84,7 @@ impl Supply {
             has_delivered: false,
             has_reported: false,
             served_at,
+            has_served: false,
         }));
         Progress::Continues
     }
@@ -165,28 +168,28 @@ impl Sent {
             self.report_matches(step);
         }
         let demand = demand_of(step);
-        let (served_at, is_starved) = (demand.served_at(), demand.is_starved());
-        let is_outdated = demand.matches == Matches::Unknown || self.reading.needs_credit(step);
-        let must_renew = self.has_reported && is_outdated && demand.wants_offers();
-        let count = demand.count_of_waiter(step.shared.options.candidates.into());
-        let spread = step.shared.spreads.size(&demand.key.query, step.now);
-        let is_same =
-            count == self.reading.count() && spread == self.reading.candidates.order.spread;
+        let served_at = demand.served_at();
+        let is_starved = demand.is_starved();
         if served_at != self.served_at {
             self.served_at = served_at;
+            self.has_served = true;
             self.reading.on_progress(step);
         }
-        if must_renew && (!is_same || self.reading.has_slow_source(step)) {
-            return Progress::Ended;
-        }
-        if must_renew && step.acquire_slot() {
-            self.has_reported = false;
-            self.reading.renew(step);
+        if self.must_renew(step) {
+            if !self.may_repeat(step) {
+                return Progress::Ended;
+            }
+            if step.acquire_slot() {
+                self.has_reported = false;
+                self.has_served = false;
+                self.reading.renew(step);
+            }
         }
         if !is_starved {
             return Progress::Continues;
         }
-        // While versions keep arriving, the slow path would only compete for those of other clients.
+        // While versions keep arriving, the slow path would only compete for those of other
+        // clients.
         let quiet_until = served_at.map(|served_at| served_at + step.timeout());
         if let Some(until) = quiet_until.filter(|until| step.now < *until) {
             self.reading.candidates.fetch_for_ready(step, wake);
@@ -196,10 +199,34 @@ impl Sent {
         self.search(step, OperationId(u64::MAX), wake)
     }
 
-    /// The slow path: finds one version, or ends the takes that began before the operation `before`.
+    /// Returns whether the waiter must read again, because it could otherwise miss a match.
+    /// Replicas offer only new versions, so this includes a waiter whose lists were full.
+    fn must_renew(&self, step: &Step<'_>) -> bool {
+        let demand = demand_of(step);
+        let may_miss_present = match demand.matches {
+            Matches::Unknown => true,
+            Matches::Plenty => false,
+            Matches::Scarce => self.has_served && self.reading.has_more(step),
+        };
+        let is_outdated = may_miss_present || self.reading.needs_credit(step);
+        self.has_reported && is_outdated && demand.wants_offers()
+    }
+
+    /// Returns whether the request of the waiter still suits its demand.
+    fn may_repeat(&self, step: &Step<'_>) -> bool {
+        let demand = demand_of(step);
+        let count = demand.count_of_waiter(step.shared.options.candidates.into());
+        let spread = step.shared.spreads.size(&demand.key.query, step.now);
+        count == self.reading.count()
+            && spread == self.reading.candidates.order.spread
+            && !self.reading.has_slow_source(step)
+    }
+
+    /// The slow path: finds one version, or ends the takes that began before the operation
+    /// `before`.
     fn search(&mut self, step: &mut Step<'_>, before: OperationId, wake: &mut Wake) -> Progress {
-        // A replica that has no capacity to store a version votes for a take of the version, but not
-        // for a swap.
+        // A replica that has no capacity to store a version votes for a take of the version, but
+        // not for a swap.
         let required = if demand_of(step).key.is_swap {
             Required::Present
         } else {

@@ -141,7 +141,8 @@ impl Take {
                 }
             }
             AttemptOutcome::Refused(refused) => {
-                // The refusal may concern only this version, so the take tries the others of its read.
+                // The refusal may concern only this version, so the take tries the others of its
+                // read.
                 self.refusals += 1;
                 let has_others = !step.shared.demands.change(step.op_id).stock.is_empty();
                 if !has_others || self.refusals >= CANDIDATES_PER_TAKE {
@@ -163,9 +164,9 @@ impl Take {
         choice: FoundVersion,
         at_once: bool,
     ) -> Outcome {
-        // If other clients competed for the version, this client leaves the replacement to them. The
-        // replacement of a ranked version is not kept either, because it would overtake the other
-        // matches.
+        // If other clients competed for the version, this client leaves the replacement to them.
+        // The replacement of a ranked version is not kept either, because it would overtake the
+        // other matches.
         let keeps_replacement = at_once && !is_ranked(&choice);
         let replacement = own_replacement(step, attempt).filter(|_| keeps_replacement);
         let demand = step.shared.demands.change(step.op_id);

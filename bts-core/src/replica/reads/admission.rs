@@ -13,8 +13,8 @@ use crate::tuple::TupleError;
 
 /// Waiters leave this fraction of the limit of their client key to absence checks.
 const CHECKS_FRACTION: usize = 8;
-/// The waiters of a session may use this many times the bytes that their client key has left, so that
-/// each further session finds free bytes (the dynamic threshold of Choudhury and Hahne, 1998).
+/// The waiters of a session may use this many times the bytes that their client key has left, so
+/// that each further session finds free bytes (the dynamic threshold of Choudhury and Hahne, 1998).
 const SESSION_FACTOR: usize = 7;
 
 impl Readers {

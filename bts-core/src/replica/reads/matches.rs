@@ -9,9 +9,7 @@ use super::waiters::{Waiter, WaiterKey, WaiterKind};
 use crate::codec;
 use crate::counters;
 use crate::ids::{ClientId, ContentHash, Lsn, RequestId, VersionId};
-use crate::limits::{
-    CANDIDATES_PER_TAKE, GROUPS_PER_PAGE_ENTRY, NOTIFICATIONS_PER_WAITER_MAX, SPREAD_MAX,
-};
+use crate::limits::{GROUPS_PER_PAGE_ENTRY, SPREAD_MAX};
 use crate::message::{
     Candidate, ClientBody, CountPage, CountRequest, ReadMode, ReadRequest, ReplyBody, VersionStatus,
 };
@@ -94,19 +92,14 @@ impl Readers {
         }
         let candidates = self.candidates(ctx, &from, named.into_iter().map(|(_, c)| c), full);
         if may_wait {
-            let credit = match mode {
-                // A waiter that ignores its offer leaves the wait queue, until its client asks
-                // again.
-                _ if is_queued => 1,
-                ReadMode::Reserve => limit_of(&read) as u32,
-                _ => NOTIFICATIONS_PER_WAITER_MAX,
-            };
-            let run = match mode {
-                ReadMode::In => limit_of(&read).div_ceil(CANDIDATES_PER_TAKE) as u64,
-                _ => 1,
+            // A waiter that ignores its offer leaves the wait queue, until its client asks again.
+            let credit = if is_queued {
+                1
+            } else {
+                mode.credit(limit_of(&read))
             };
             let waiter = Waiter {
-                run,
+                run: mode.run(limit_of(&read)).into(),
                 space: read.space,
                 template: read.template,
                 kind,
@@ -326,7 +319,7 @@ impl Readers {
         named: &[(Preference, (VersionId, ContentHash))],
     ) {
         let (count, until) = if mode.reserves_all() {
-            (named.len(), self.next_round_at(ctx, 0))
+            (named.len(), self.next_round_at(ctx, &read.0.key, 0))
         } else {
             (1, ctx.now + ctx.options.reservation)
         };

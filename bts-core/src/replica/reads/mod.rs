@@ -1,7 +1,7 @@
 //! Reads, listings, counts and watches. `requests.rs` has the handlers with which a read begins.
 //!
-//! Waiters, absence checks and reservations are dropped when their client disconnects. The memory of
-//! waiters and absence checks is charged to the client key.
+//! Waiters, absence checks and reservations are dropped when their client disconnects. The memory
+//! of waiters and absence checks is charged to the client key.
 
 mod absence;
 mod admission;
@@ -63,8 +63,8 @@ pub(super) struct Readers {
     /// When to repeat these offers. Each author has its own queue, so that expensive offers do not
     /// delay the offers of other authors.
     offer_queues: BTreeMap<PublicKey, Timers<HashedId>>,
-    /// How long clients need to answer the offer of a version.
-    answer_time: Estimate,
+    /// How long each client key needs to answer the offer of a version.
+    answer_times: BTreeMap<PublicKey, Estimate>,
 }
 
 impl Readers {

@@ -21,7 +21,7 @@ use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::replica::context::Context;
 use crate::replica::timers::{Timer, Timers};
 use crate::template::Provenance;
-use crate::time::Time;
+use crate::time::{Estimate, Time};
 
 /// Maximum number of `in`s that are offered a version at once.
 const OFFERS_AT_ONCE: usize = 16;
@@ -177,8 +177,7 @@ impl Readers {
             order.extend(rank.map(|rank| ((rank, key), hash)));
         }
         let mut left = (1 << offers.rounds.saturating_sub(1).min(16)).min(OFFERS_AT_ONCE);
-        let until = self.next_round_at(ctx, offers.rounds);
-        let mut has_offered = false;
+        let mut round_end = None;
         while left > 0
             && let Some(((_, key), hash)) = order.pop_first()
         {
@@ -187,6 +186,8 @@ impl Readers {
             let Some((turn, named)) = self.next_offer(ctx, id, &mut tuples, &key, made) else {
                 continue;
             };
+            let until =
+                *round_end.get_or_insert_with(|| self.next_round_at(ctx, &key, offers.rounds));
             // In a wait queue, the later offers are open to all who get them.
             if offers.made.is_empty() || !id.is_key() {
                 self.reservations.reserve(id, turn.1, ctx.now, until, false);
@@ -199,10 +200,9 @@ impl Readers {
             let rank = self.rank(ctx, id, &mut tuples, (&key, hash), Some(&made));
             order.extend(rank.map(|rank| ((rank, key), hash)));
             self.waiters.spend_credit(&turn.1);
-            has_offered = true;
             left -= 1;
         }
-        if has_offered {
+        if let Some(until) = round_end {
             offers.rounds += 1;
             offers.next_at = until;
             self.schedule_offer(ctx, id, until);
@@ -210,8 +210,8 @@ impl Readers {
         }
     }
 
-    /// Returns the state of the offers to a client key that has had none. A wait queue begins at its
-    /// head.
+    /// Returns the state of the offers to a client key that has had none. A wait queue begins at
+    /// its head.
     fn no_offers(
         &self,
         id: &VersionId,
@@ -228,9 +228,9 @@ impl Readers {
         }
     }
 
-    /// Ranks the next waiter of a client key. Responsive client keys come first, then keys with fewer
-    /// offers of this version, then keys with the lower `hash`. In a wait queue, only the time of
-    /// arrival counts.
+    /// Ranks the next waiter of a client key. Responsive client keys come first, then keys with
+    /// fewer offers of this version, then keys with the lower `hash`. In a wait queue, only the
+    /// time of arrival counts.
     fn rank(
         &self,
         ctx: &Context,
@@ -260,11 +260,12 @@ impl Readers {
     }
 
     /// Returns when the replica offers a version to more clients, after this many earlier rounds.
-    /// The interval grows if clients answer slowly, as on a busy host, where more offers would only
-    /// add contention and load.
-    pub(super) fn next_round_at(&self, ctx: &Context, rounds: u32) -> Time {
+    /// The interval grows if the client key that has the offer answers slowly, as on a busy or
+    /// distant host, where more offers would only add contention and load.
+    pub(super) fn next_round_at(&self, ctx: &Context, key: &PublicKey, rounds: u32) -> Time {
         let configured = ctx.options.reservation;
-        let needed = self.answer_time.bound().times(2);
+        let answer_time = self.answer_times.get(key).map(Estimate::bound);
+        let needed = answer_time.unwrap_or_default().times(2);
         let interval = configured.max(needed.min(configured.times(OFFER_STRETCH_MAX)));
         ctx.backlog
             .extend(ctx.now + interval.doubled(rounds.min(OFFER_DOUBLINGS_MAX)))
@@ -285,9 +286,8 @@ impl Readers {
             .filter(|(client, _)| *client == by)
             .map(|first| first.1);
         if let Some(since) = offered_at.or_else(|| self.reservations.timed_since(id, by)) {
-            // One late client must not delay the offers to all others.
-            let longest = self.answer_time.bound().max(ctx.options.reservation);
-            self.answer_time.note(ctx.now.since(since).min(longest));
+            let answer_time = self.answer_times.entry(by.key).or_default();
+            answer_time.note(ctx.now.since(since));
         }
         if self.has_wait_queue(id) || self.is_awaited(ctx, take) {
             ctx.mark_urgent(id);
@@ -365,7 +365,8 @@ fn hash_of_writer(id: &VersionId) -> u64 {
 }
 
 /// Returns the hash that orders the client keys and their waiters for the offers of a run of
-/// entries. It uses the finalizer of SplitMix64, because a replica computes it for each waiting key.
+/// entries. It uses the finalizer of SplitMix64, because a replica computes it for each waiting
+/// key.
 fn hash_for_turns(of_writer: u64, run: u64, key: &PublicKey) -> u64 {
     let words = key.0.as_chunks().0.iter().copied().map(u64::from_le_bytes);
     std::iter::once(run)

@@ -236,8 +236,8 @@ impl Waiters {
         of_kind.filter_map(|(key, index)| index.has_active().then_some(key))
     }
 
-    /// Returns the client keys that have a blocked `in` for one of these tuples, each with the `run` of
-    /// its first such `in`.
+    /// Returns the client keys that have a blocked `in` for one of these tuples, each with the
+    /// `run` of its first such `in`.
     pub(super) fn takers<'a, 'b: 'a>(
         &self,
         space: &SpaceName,
@@ -255,9 +255,9 @@ impl Waiters {
         keys
     }
 
-    /// Returns the turn at which the offers of a version to the blocked `in`s of a client key begin.
-    /// The version's `hash` selects some neighbouring waiters, and one of these by rendezvous
-    /// hashing, because the gaps between turns differ too much for equal shares.
+    /// Returns the turn at which the offers of a version to the blocked `in`s of a client key
+    /// begin. The version's `hash` selects some neighbouring waiters, and one of these by
+    /// rendezvous hashing, because the gaps between turns differ too much for equal shares.
     pub(super) fn first_turn(
         &self,
         key: &PublicKey,

@@ -153,6 +153,12 @@ fn overload_r74_by_a_burst_of_takes_causes_no_further_work() {
     assert_burst_is_harmless(800, |_| take(template("t *"), false));
 }
 
+/// The last reads find mostly versions that the client has in its stock.
+#[test]
+fn overload_r43c_by_a_burst_of_blocking_takes_causes_no_further_work() {
+    assert_burst_is_harmless(1_500, |_| take(template("t *"), true));
+}
+
 fn get(c: &mut Cluster, client: usize, name: &str) -> KeyVersion {
     let id = key::id(&space(), name, 0);
     let handle = c.start(client, Op::Get { id });

@@ -198,11 +198,12 @@ impl ReadTiming {
         is_due
     }
 
-    /// Resets the backoff to its minimum.
-    pub(crate) fn repeat_soon(&mut self, now: Time) {
+    /// Resets the backoff to its minimum. Without candidates, the first retry waits for `pause`,
+    /// because the next offer usually makes it needless.
+    pub(crate) fn reset_backoff(&mut self, now: Time, pause: Span) {
         if let Some(stragglers) = &mut self.stragglers {
             stragglers.retry = Backoff::starting(now + stragglers.wait, stragglers.wait);
-            stragglers.retry_if_none = Backoff::new(stragglers.wait);
+            stragglers.retry_if_none = Backoff::starting(now + pause, stragglers.wait);
         }
     }
 }

@@ -3,8 +3,8 @@
 //!
 //! A group keeps at most [`SHAPES_MAX`] indexes, so that the charge of a content covers its element
 //! in every index. While all of them are in use, further shapes take turns with one *temporary*
-//! index. Evicting the least recently used index would instead slow down all reads of a program that
-//! cycles through its shapes.
+//! index. Evicting the least recently used index would instead slow down all reads of a program
+//! that cycles through its shapes.
 
 use std::borrow::Borrow;
 use std::cmp::Reverse;

@@ -270,7 +270,8 @@ pub(in crate::replica) fn named_version(
     (state.content_count(&current) <= 1).then_some(current)
 }
 
-/// Returns the content of a [named version](named_version), if it matches and the viewer may see it.
+/// Returns the content of a [named version](named_version), if it matches and the viewer may see
+/// it.
 fn named_content<'a>(
     state: &'a DurableState,
     id: &VersionId,
