@@ -6,6 +6,7 @@ use std::time::Duration;
 use bts_core::content::{self, NewTuple};
 use bts_core::expiry::Expiry;
 use bts_core::ids::{PublicKey, VersionId};
+use bts_core::message::FoundVersion;
 use bts_core::tuple::Tuple;
 
 use crate::runtime::clock::since_1970;
@@ -19,6 +20,16 @@ pub struct Access {
     /// The clients that may take or swap the tuple. For a key, the clients that may change its
     /// value.
     pub take: Option<Vec<PublicKey>>,
+}
+
+impl Access {
+    pub(crate) fn of(found: &FoundVersion) -> Self {
+        let attributes = found.attributes.as_ref();
+        Self {
+            read: attributes.and_then(|attributes| attributes.read.clone()),
+            take: attributes.and_then(|attributes| attributes.take.clone()),
+        }
+    }
 }
 
 #[cfg(feature = "tasks")]

@@ -13,5 +13,5 @@ macro_rules! pages {
 
 pages!(
     checked, clients, evidence, expiry, http, keys, large, locks, python, sealed, tasks, tuples,
-    values, watches
+    values, watches, workers
 );

@@ -18,7 +18,8 @@
 //!
 //! - [`Client`] connects to a cluster, with the settings in a [`Config`].
 //! - [`tasks`] has task queues that lose no task when workers crash.
-//! - [`Space`] has the operations on tuples. Operations resume after a reconnect.
+//! - [`Space`] has the operations on tuples. Operations resume after a reconnect. A [`Worker`]
+//!   replaces each matching tuple by its results.
 //! - [`keys`] has keys, counters, logs, locks, barriers and elections.
 //! - [`seal`] encrypts tuples to hide them from the replicas. [`evidence`] proves that a replica
 //!   has equivocated.
@@ -49,7 +50,7 @@
 //! the program exactly.
 
 // The modules form layers. Each layer uses only the layers before it in this list: `runtime`,
-// `config`, `driver`, `client`, `entries`, `large` and `keys`, `seal`, `space`, `tasks`.
+// `config`, `driver`, `client`, `entries`, `large` and `keys`, `seal`, `work`, `space`, `tasks`.
 
 #![warn(missing_docs, unnameable_types)]
 #![warn(clippy::missing_errors_doc)]
@@ -84,6 +85,7 @@ pub mod template;
 pub mod text;
 pub mod tuple;
 mod value;
+mod work;
 
 pub use access::Access;
 pub use bts_core::ids::{BadPublicKey, PublicKey, ReplicaId};
@@ -92,6 +94,7 @@ pub use client::{Client, ReplicaStatus};
 pub use config::Config;
 pub use entries::lease::Lease;
 pub use entries::page::{Cursor, Page};
+pub use entries::removal::Removal;
 pub use entries::watch::WatchOptions;
 pub use error::{
     Effect, Error, ErrorKind, Forked, LinkState, MissingAnswer, Pause, ReplicaAnswers,
@@ -109,7 +112,9 @@ pub use runtime::stream::ResultStream;
 pub use space::Sealed;
 pub use space::catalog::SpaceInfo;
 pub use space::{
-    COMMIT_TUPLES_MAX, Claim, Event, Mode, Plain, SIZE_LIMIT, Space, Streamed, TupleId, TupleInfo,
+    COMMIT_TUPLES_MAX, Claim, ClaimInfo, ClaimState, Delivery, Event, Mode, NewTuples, Plain,
+    SIZE_LIMIT, Space, Streamed, TupleId, TupleInfo, Worker,
 };
 pub use template::{Authored, Prefix, Query, Template, TypedTemplate};
 pub use tuple::{Field, Tuple, from_tuple, to_tuple};
+pub use work::{Outcome, Stopper, Worked, default_slots};

@@ -77,7 +77,7 @@ pub fn decode_payload<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeErro
 }
 
 /// Decodes a short value at the start of a message, and ignores the rest.
-pub(crate) fn decode_start<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+pub fn decode_start<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
     Ok(decode_prefix::<T, SMALL>(bytes)?.0)
 }
 

@@ -3,6 +3,7 @@
 pub(crate) mod awaited;
 pub(crate) mod combining;
 pub(crate) mod local_queues;
+mod parked;
 pub(crate) mod transfers;
 
 use std::collections::BTreeMap;
@@ -44,6 +45,7 @@ use crate::runtime::host;
 use crate::runtime::lru::SharedLru;
 use crate::runtime::shutdown::Shutdown;
 use awaited::Awaited;
+use parked::Parked;
 
 /// How long the client waits before the first retransmission of an unanswered request.
 const RESEND_DELAY: Span = Span::from_millis(250);
@@ -93,6 +95,7 @@ pub(crate) struct Shared {
     /// The other writes of keys.
     pub(crate) local_queues: LocalQueues,
     pub(crate) awaited: Awaited,
+    pub(crate) parked: Parked,
     /// Whether this client key has marked a space as sealed.
     pub(crate) sealed: SharedLru<SpaceName, bool>,
     /// Lower bound for the queue position (*place*) of this client's next task.
@@ -107,12 +110,12 @@ pub(crate) struct Shared {
     pub(crate) transfers: Transfers,
 }
 
-/// A key of the negative cache: the unreadable data, and the client's size limit and keyring state
-/// at the time of the read.
-pub(crate) type UnreadableKey = (UnreadableItem, Limit, Option<[u8; 32]>);
+/// A key of the negative cache: the unreadable data, and how the client has tried to read it.
+pub(crate) type UnreadableKey = (UnreadableItem, Decoding);
 
-/// The size limit of a reader, and the position of a field that is streamed regardless of its size.
-type Limit = (u64, Option<usize>);
+/// All that determines how a handle decodes a tuple: its size limit, the position of a field that is
+/// streamed regardless of its size, and the state of its keyring.
+pub(crate) type Decoding = (u64, Option<usize>, Option<[u8; 32]>);
 
 /// An unreadable content, or a large value to which an unreadable content of this signer refers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -279,6 +282,7 @@ impl Client {
             appends: Queues::default(),
             local_queues: LocalQueues::default(),
             awaited: Awaited::default(),
+            parked: Parked::default(),
             sealed: SharedLru::new(),
             next_place: AtomicU64::new(0),
             unreadable: SharedLru::new(),

@@ -73,6 +73,7 @@ pub struct Config {
     pub(crate) cluster: Cluster,
     pub(crate) transitions: Option<TransitionFile>,
     pub(crate) identity: LocalIdentity,
+    file: Option<PathBuf>,
     key_file: Option<PathBuf>,
     pub(crate) timeout: Timeout,
     pub(crate) connect_timeout: Duration,
@@ -111,6 +112,7 @@ impl Config {
         Ok(Self {
             cluster,
             transitions: None,
+            file: None,
             key_file: None,
             identity,
             timeout: Timeout::ExceptWaiting(OPERATION_TIMEOUT),
@@ -134,7 +136,15 @@ impl Config {
     ///
     /// [`Error::Config`] if one of the files cannot be read or used. The message names the file.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, Error> {
-        Self::parse(&TomlFile::read(path.as_ref()).map_err(unusable)?)
+        let mut config = Self::parse(&TomlFile::read(path.as_ref()).map_err(unusable)?)?;
+        config.file = std::path::absolute(path).ok();
+        Ok(config)
+    }
+
+    /// Returns the absolute path of the file that [`load`](Self::load) has read.
+    #[doc(hidden)]
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
     }
 
     /// Reads the settings from a loaded file, and the files that it names.

@@ -8,6 +8,7 @@ pub(crate) mod awaited;
 pub(crate) mod count;
 pub(crate) mod lease;
 pub(crate) mod page;
+pub(crate) mod removal;
 pub(crate) mod watch;
 
 use std::future::ready;

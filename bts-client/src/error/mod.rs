@@ -205,6 +205,13 @@ pub enum Error {
         "the lease is lost: it was not renewed in time, or a process with the same client key replaced it"
     )]
     LeaseLost,
+    /// A [`Worker`](crate::Worker) has given up on this tuple, so the work that
+    /// [`wait_none`](crate::Space::wait_none) waits for is incomplete. Retry or discard the tuple.
+    #[error(
+        "the work is incomplete, because {} is a dead letter: {reason}",
+        crate::text::show_briefly(tuple)
+    )]
+    DeadLetter { tuple: Tuple, reason: String },
     /// The call failed for this reason after it had sent a write. The write may have taken effect,
     /// or may still take effect. Errors that have an [`Effect`] of their own are never wrapped in
     /// this variant.
@@ -364,6 +371,8 @@ pub enum ErrorKind {
     ClaimLost,
     /// Any other cause.
     Other,
+    /// A worker has given up on a tuple.
+    DeadLetter,
 }
 
 impl Error {
@@ -395,6 +404,7 @@ impl Error {
             | Self::UploadStalled => ErrorKind::Timeout,
             Self::WrongType { .. } | Self::Unreadable { .. } => ErrorKind::Unreadable,
             Self::LeaseLost => ErrorKind::LeaseLost,
+            Self::DeadLetter { .. } => ErrorKind::DeadLetter,
             Self::Closed | Self::ClosedDuringOperation(_) => ErrorKind::Closed,
             Self::Forked(_) => ErrorKind::Forked,
             Self::Start(_) | Self::NoRuntime | Self::Forgotten | Self::File { .. } => {
@@ -470,6 +480,7 @@ impl Error {
             | Self::WaitedTooLong { .. }
             | Self::Contended { .. }
             | Self::LeaseLost
+            | Self::DeadLetter { .. }
             | Self::NoRuntime
             | Self::Closed
             | Self::Forked(_) => Effect::None,

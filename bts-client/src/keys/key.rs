@@ -192,6 +192,32 @@ impl Key {
         self.0.decode(&first.await?)
     }
 
+    /// Sets the value unless the key has one, and returns the value that the key then has. Of
+    /// several concurrent calls, one wins, and all return its value. Unlike the value of
+    /// [`once`](Self::once), this value is ordinary: it can change, expire and be deleted.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`set`](Self::set), or with [`Error::BadValue`] if the existing value is not a
+    /// `T`. The call is safe to retry.
+    ///
+    /// # Cancel safety
+    ///
+    /// The call may still take effect after the future is dropped, but at most once.
+    pub async fn set_if_absent<T: Serialize + DeserializeOwned>(
+        &self,
+        value: T,
+    ) -> Result<T, Error> {
+        let own = self.0.encode(&value)?;
+        let first = self.update(|current| {
+            Ok(match current.value() {
+                Some(first) => (None, first.clone()),
+                None => (Some(self.content(own.clone())), own.clone()),
+            })
+        });
+        self.0.decode(&first.await?)
+    }
+
     /// Deletes the value. Returns whether the key had a value. The replicas garbage-collect the key
     /// later.
     ///

@@ -7,11 +7,12 @@ use bts_core::key;
 use bts_core::limits::PREFIX_BYTES_MAX;
 use bts_core::message::FoundVersion;
 use bts_core::template::{Pattern, Template};
-use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt};
 
 use crate::entries::Entries;
 use crate::entries::page::{Cursor, Order, Page};
+use crate::entries::removal::{self, Removal};
 use crate::error::Error;
 use crate::tuple::Field;
 use crate::value::untyped;
@@ -81,6 +82,17 @@ pub(crate) async fn keys(entries: &Entries, prefix: &str) -> Result<Vec<KeyInfo>
     let mut all = list(entries, KEY, prefix, describe).await?;
     all.sort();
     Ok(all)
+}
+
+pub(crate) async fn delete(entries: &Entries, prefix: &str) -> Result<Removal, Error> {
+    let keys = entries.unrestricted(entries.name.keys()).even_if_sealed();
+    let is_meant = |found: &FoundVersion| {
+        let stored = key::parse(&found.tuple).map(|(stored, _)| stored);
+        ready(stored.is_some_and(|stored| key_name(&found.id, stored, prefix).is_some()))
+    };
+    let listed = keys.list(template(KEY, prefix, Pattern::Exact(true.into())));
+    let meant = listed.try_filter(is_meant);
+    removal::total(meant.map_ok(|found| keys.remove_if_unused(found)).boxed()).await
 }
 
 pub(crate) async fn page(

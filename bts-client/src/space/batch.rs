@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bts_core::limits::RESERVED_AT_ONCE_MAX;
 use bts_core::message::FoundVersion;
+use bts_core::state::Scope;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt};
 use serde::Serialize;
@@ -14,6 +15,7 @@ use super::convert::{read, read_tuple};
 use super::encoding::Decoded;
 use super::take::Taken;
 use super::{Mode, Space, TupleId};
+use crate::entries::removal::{self, Removal};
 use crate::error::Error;
 use crate::large::{Defect, large_bytes};
 use crate::runtime::calls;
@@ -285,6 +287,57 @@ impl<M: Mode> Space<M> {
             self.entries.count_listed(template).await
         })
         .await
+    }
+
+    /// Removes all tuples that match the template of the query, whatever their Rust type. The call
+    /// is not atomic, and may miss tuples that are written meanwhile. It leaves and counts the
+    /// tuples that are claimed or [held](Space::hold), and those that this client may not take.
+    ///
+    /// ```
+    /// use bts_client::template;
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
+    /// space.out_all([("job", 1), ("job", 2), ("job", 3)]).await?;
+    /// let claim = space.claim(template!["job", 1]).await?;
+    /// let removal = space.remove_all(template!["job", _]).await?;
+    /// assert_eq!((removal.removed, removal.left), (2, 1));
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes). Some tuples may already have been removed. The
+    /// call is safe to retry.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
+    pub async fn remove_all(&self, query: impl Query) -> Result<Removal, Error> {
+        calls::run(self.remove_matches(query.template(), |_| true)).await
+    }
+
+    /// Only a sealed tuple is decoded, and checked with `is_meant`, because replicas cannot match
+    /// it exactly.
+    pub(super) async fn remove_matches(
+        &self,
+        template: Template,
+        is_meant: fn(&Tuple) -> bool,
+    ) -> Result<Removal, Error> {
+        let (template, stored) = (&template, self.encode_template(&template)?);
+        let remove = |found: FoundVersion| async move {
+            if self.encoding.is_sealed() {
+                match self.decode(found.clone(), template).await {
+                    Ok(Some(decoded)) if is_meant(&decoded.tuple) => {}
+                    Ok(_) | Err(Error::BadValue { .. }) => return Ok(Removal::default()),
+                    Err(Error::Unreadable { .. }) => return Ok(Removal::LEFT),
+                    Err(error) => return Err(error),
+                }
+            }
+            self.entries.remove_if_unused(found).await
+        };
+        let listed = (self.entries).list_including_partial(stored.with_scope(Scope::Pending));
+        removal::total(listed.map_ok(remove).boxed()).await
     }
 
     /// Removes the matching tuples that are [unreadable](Error::Unreadable), and returns their

@@ -14,7 +14,7 @@ use bts_core::message::FoundVersion;
 use tokio::time::Instant;
 
 use super::{Mode, Space};
-use crate::client::{UnreadableItem, UnreadableKey};
+use crate::client::{Decoding, UnreadableItem};
 use crate::config::Timeout;
 use crate::error::{Error, Unusable};
 use crate::large::reference::{self, Reference, has_foreign_reference, is_reference};
@@ -52,8 +52,22 @@ pub(super) enum Decoded {
     Unreadable(Defect),
 }
 
+impl Decoded {
+    /// Returns `None` if the tuple was removed.
+    pub(super) fn into_tuple(self, signer: PublicKey) -> Result<Option<Tuple>, Error> {
+        match self {
+            Self::Tuple(tuple) => Ok(Some(tuple)),
+            Self::Removed => Ok(None),
+            Self::Unreadable(defect) => {
+                let reason = defect.to_string();
+                Err(Error::Unreadable { signer, reason })
+            }
+        }
+    }
+}
+
 impl Encoding {
-    fn is_sealed(&self) -> bool {
+    pub(super) fn is_sealed(&self) -> bool {
         !matches!(self, Self::Raw | Self::Plain)
     }
 
@@ -169,21 +183,21 @@ impl<M: Mode> Space<M> {
 
     pub(super) fn remember_unreadable(&self, suspect: UnreadableItem) {
         let unreadable = &self.entries.shared.unreadable;
-        unreadable.set(self.unreadable_key(suspect), ());
+        unreadable.set((suspect, self.decoding()), ());
     }
 
     pub(super) fn is_skipped(&self, suspect: UnreadableItem) -> bool {
         let unreadable = &self.entries.shared.unreadable;
-        unreadable.get(&self.unreadable_key(suspect)).is_some()
+        unreadable.get(&(suspect, self.decoding())).is_some()
     }
 
-    fn unreadable_key(&self, suspect: UnreadableItem) -> UnreadableKey {
-        let limit = (self.size_limit(), self.streamed);
-        match &self.encoding {
-            Encoding::Raw | Encoding::Plain => (suspect, limit, None),
+    pub(super) fn decoding(&self) -> Decoding {
+        let keyring = match &self.encoding {
+            Encoding::Raw | Encoding::Plain => None,
             #[cfg(feature = "seal")]
-            Encoding::Sealed(keyring) => (suspect, limit, Some(keyring.last_hash())),
-        }
+            Encoding::Sealed(keyring) => Some(keyring.last_hash()),
+        };
+        (self.size_limit(), self.streamed, keyring)
     }
 
     /// Returns the tuple that replicas store, and the uploads of the values that it refers to.
@@ -326,14 +340,8 @@ impl<M: Mode> Space<M> {
         signer: PublicKey,
         template: &Template,
     ) -> Result<Option<Tuple>, Error> {
-        match self.try_decode(id, stored, signer, template).await? {
-            Decoded::Tuple(tuple) => Ok(Some(tuple)),
-            Decoded::Removed => Ok(None),
-            Decoded::Unreadable(defect) => {
-                let reason = defect.to_string();
-                Err(Error::Unreadable { signer, reason })
-            }
-        }
+        let decoded = self.try_decode(id, stored, signer, template).await?;
+        decoded.into_tuple(signer)
     }
 
     pub(super) async fn try_decode(

@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use super::Space;
 use crate::entries::lease::Lease;
 use crate::entries::page::{Cursor, Page};
+use crate::entries::removal::Removal;
 use crate::error::Error;
 use crate::keys::{
     Barrier, Counter, Election, Key, KeyEvent, KeyInfo, LockInfo, Log, Mutex, RwLock, Semaphore,
@@ -35,6 +36,22 @@ impl Space {
     /// Dropping the future has no effect.
     pub async fn keys(&self, prefix: &str) -> Result<Vec<KeyInfo>, Error> {
         calls::run(list::keys(&self.entries, prefix)).await
+    }
+
+    /// Deletes the values of all keys and counters whose names begin with `prefix`. The call is not
+    /// atomic. It leaves and counts the keys that are permanent, [held](Key::hold) or
+    /// write-protected, and those that change meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes). Some keys may already have been deleted. The call
+    /// is safe to retry.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
+    pub async fn delete_keys(&self, prefix: &str) -> Result<Removal, Error> {
+        calls::run(list::delete(&self.entries, prefix)).await
     }
 
     /// Returns a page of at most `limit` of the [`keys`](Self::keys), with their values. Pass no

@@ -18,6 +18,7 @@ mod take;
 
 pub use streams::Streamed;
 mod watch;
+mod worker;
 
 use std::fmt::{self, Debug, Display};
 use std::marker::PhantomData;
@@ -28,10 +29,11 @@ use bts_core::ids::{SpaceName, VersionId};
 use serde::Serialize;
 
 pub use browse::TupleInfo;
-pub use claim::{COMMIT_TUPLES_MAX, Claim};
+pub use claim::{COMMIT_TUPLES_MAX, Claim, ClaimInfo, ClaimState};
 #[cfg(feature = "tasks")]
 pub(crate) use own::BINDING;
 pub use watch::Event;
+pub use worker::{Delivery, NewTuples, Worker};
 
 use crate::access::{Access, WriteOptions};
 use crate::client::Client;
@@ -60,12 +62,14 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 /// | [`swapp`](Self::swapp) | | replaces a matching tuple, if there is one |
 /// | [`swap`](Self::swap) | | replaces a matching tuple, waiting for one |
 /// | [`claim`](Self::claim) | | hides a matching tuple until a commit replaces it, or its holder dies |
+/// | [`worker`](Self::worker) | | replaces each matching tuple by the results of a function |
 /// | [`wait_none`](Self::wait_none) | | waits until no tuple matches, including claimed tuples |
 /// | [`rd_all`](Self::rd_all) | | reads all matching tuples |
 /// | [`rd_all_stream`](Self::rd_all_stream) | | reads all matching tuples, as a stream |
 /// | [`count`](Self::count) | | counts the matching tuples |
 /// | [`out_all`](Self::out_all) | | writes many tuples |
 /// | [`take_up_to`](Self::take_up_to) | | takes several matching tuples |
+/// | [`remove_all`](Self::remove_all) | | removes all matching tuples |
 /// | [`watch`](Self::watch) | | returns a stream of new matching tuples |
 ///
 /// Linda's `in` is called `take`, because `in` is a keyword in Rust.

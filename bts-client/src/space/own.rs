@@ -5,7 +5,6 @@ use std::future::ready;
 use std::ops::RangeInclusive;
 use std::pin::pin;
 
-use bts_core::expiry::Expiry;
 use bts_core::file::Anchor;
 use bts_core::ids::VersionId;
 use bts_core::key;
@@ -17,7 +16,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::Space;
 use super::claim::parent_for_claim_of;
 use crate::entries::Entries;
-use crate::entries::lease::Lease;
+use crate::entries::removal;
 use crate::error::Error;
 use crate::runtime::calls;
 use crate::template::{Pattern, Template};
@@ -25,9 +24,8 @@ use crate::template::{Pattern, Template};
 /// The first field of the tuple that binds an id to a task. A purge keeps such a tuple, because the
 /// task may stay. The binding expires with its task.
 pub(crate) const BINDING: &str = "task id";
-/// Number of concurrent listings, and of concurrent removals.
+/// Number of concurrent listings.
 const LISTINGS_AT_ONCE: usize = 8;
-const REMOVALS_AT_ONCE: usize = 64;
 
 impl Space {
     /// Removes all tuples, tasks, results and large values whose last writer is this client key,
@@ -118,21 +116,16 @@ async fn remove_own(
     let is_own = |found: &FoundVersion| {
         ready(
             !is_kept(found)
-                && !is_lease(found)
                 && !is_work_in_progress(found)
-                && found.signer == entries.shared.public_key()
-                && entries.may_take(found),
+                && found.signer == entries.shared.public_key(),
         )
     };
-    stream::iter(lengths)
+    let removals = stream::iter(lengths)
         .inspect(|_| calls::note_progress())
         .flat_map_unordered(LISTINGS_AT_ONCE, list)
         .try_filter(is_own)
-        .map_ok(|found| entries.remove_listed(found))
-        .try_buffer_unordered(REMOVALS_AT_ONCE)
-        .inspect_ok(|_| calls::note_progress())
-        .try_fold(0, |count, won| ready(Ok(count + u64::from(won))))
-        .await
+        .map_ok(|found| entries.remove_if_unused(found));
+    Ok(removal::total(removals).await?.removed)
 }
 
 fn parent_of(found: &FoundVersion) -> Option<&VersionId> {
@@ -148,16 +141,4 @@ fn is_work_in_progress(found: &FoundVersion) -> bool {
         State::Anonymous { .. } => found.id.creator() != Some(&found.signer),
         State::Claimed { .. } | State::Committed(_) | State::Unfinished(_) => true,
     }
-}
-
-/// Returns whether a version is a lease: only its signer may take it, and it expires soon unless
-/// the signer renews it.
-fn is_lease(found: &FoundVersion) -> bool {
-    found.attributes.as_ref().is_some_and(|attributes| {
-        let is_short = |expiry: &Expiry| {
-            expiry.parent.is_none() && u128::from(expiry.ttl_ms) <= Lease::TTL_MAX.as_millis()
-        };
-        attributes.expiry.as_ref().is_some_and(is_short)
-            && attributes.take == Some(vec![found.signer])
-    })
 }

@@ -126,7 +126,7 @@ impl<M: Mode> Space<M> {
 
     /// Decodes a match, and checks its type. Returns `None` if the match is unreadable, was
     /// removed, or may be taken only by other clients.
-    async fn decode_usable(
+    pub(super) async fn decode_usable(
         &self,
         found: FoundVersion,
         search: &Search,

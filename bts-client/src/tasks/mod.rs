@@ -67,6 +67,7 @@ mod map;
 
 pub use crate::error::JobConflict;
 pub use crate::error::failed::{Failed, FailureReason};
+pub use crate::work::{Outcome, Stopper, TaskOutput, Worked, default_slots};
 pub use api::handle::Handle;
 pub use api::pages::TaskFilter;
 pub use api::push::{Dependency, Push};
@@ -93,9 +94,6 @@ pub use record::{Priority, Resources, TaskState, TextTemplate};
 pub use save::answers::SavedAnswer;
 pub use save::fetched::Fetched;
 pub use store::presence::WorkerInfo;
-pub use work::{
-    Attempt, Claim, Outcome, Runner, Stopper, TaskOutput, TestAttempt, Worked, Worker,
-    default_slots,
-};
+pub use work::{Attempt, Claim, Runner, TestAttempt, Worker};
 #[doc(hidden)]
 pub use work::{TaskDirectories, TaskDirectory};

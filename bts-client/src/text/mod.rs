@@ -44,6 +44,7 @@ pub use escape::{escape, escape_json};
 pub use field::{NoSuchField, SwapTuple};
 #[doc(inline)]
 pub use json::{parse_tuples, show_tuple_as_json};
+pub(crate) use show::show_briefly;
 pub use show::{show_template, show_tuple};
 
 use field::{Role, TextField};

@@ -9,6 +9,20 @@ pub fn show_tuple(tuple: &Tuple) -> String {
     in_parentheses(tuple.fields().iter().map(field))
 }
 
+/// Returns a tuple for a message, without the ends of its long fields.
+pub(crate) fn show_briefly(tuple: &Tuple) -> String {
+    const SHOWN_MAX: usize = 60;
+    in_parentheses(tuple.fields().iter().map(|value| match value {
+        Field::Text(text) if let Some((end, _)) = text.char_indices().nth(SHOWN_MAX) => {
+            field(&text[..end].into()) + "…"
+        }
+        Field::Bytes(bytes) if bytes.len() > SHOWN_MAX / 2 => {
+            field(&bytes[..SHOWN_MAX / 2].into()) + "…"
+        }
+        short => field(short),
+    }))
+}
+
 /// Returns a template in the syntax that [`super::parse_template`] parses.
 pub fn show_template(template: &Template) -> String {
     in_parentheses(template.patterns().iter().map(|pattern| match pattern {

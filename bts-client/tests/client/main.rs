@@ -7,3 +7,4 @@ mod connect;
 mod setup;
 mod space;
 mod tasks;
+mod workers;

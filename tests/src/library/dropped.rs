@@ -2,9 +2,8 @@
 //! runs after all faults but the lying replica have ended, because a fault would excuse most
 //! outcomes.
 
-use std::future::{pending, poll_fn};
+use std::future::pending;
 use std::pin::pin;
-use std::task::Poll;
 use std::time::Duration;
 
 use bts_client::seal::Protection;
@@ -77,22 +76,9 @@ impl Trial {
         }
     }
 
-    /// Polls a call a few times, and drops it a few round trips later at most. So its answer may
-    /// have arrived unseen.
     async fn cut<T>(&self, call: impl Future<Output = T>) -> Option<T> {
         let lab = &self.program.lab;
-        let mut polls_left = lab.rng().between(1, 8);
-        let mut call = Box::pin(call);
-        let limited = poll_fn(|context| {
-            if polls_left == 0 {
-                return Poll::Pending;
-            }
-            polls_left -= 1;
-            call.as_mut().poll(context)
-        });
-        let round_trips = lab.rng().one_of([1, 3, 10]);
-        let time = lab.rng().below(2 * round_trips * lab.plan.delay_us.1);
-        timeout(Duration::from_micros(time), limited).await.ok()
+        lab.cut_after(lab.rng().between(1, 8), call).await
     }
 
     async fn check_untouched(&self) -> Checked {

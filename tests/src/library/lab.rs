@@ -12,7 +12,7 @@ use bts_client::tasks::Tasks;
 use bts_client::{Client, PublicKey, Space};
 use tempfile::TempDir;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::ledger::Ledger;
 use super::network::{Action, Configs, Order};
@@ -260,6 +260,26 @@ impl Lab {
             self.ledger().mark("call cancelled");
         }
         output
+    }
+
+    /// Polls a call at most this often, and drops it a few round trips later at most. So its answer
+    /// may have arrived unseen.
+    pub(super) async fn cut_after<T>(
+        &self,
+        mut polls_left: u64,
+        call: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut call = Box::pin(call);
+        let limited = poll_fn(|context| {
+            if polls_left == 0 {
+                return Poll::Pending;
+            }
+            polls_left -= 1;
+            call.as_mut().poll(context)
+        });
+        let round_trips = self.rng().one_of([1, 3, 10]);
+        let time = self.rng().below(2 * round_trips * self.plan.delay_us.1);
+        timeout(Duration::from_micros(time), limited).await.ok()
     }
 
     fn configs(&self) -> MutexGuard<'_, Configs> {

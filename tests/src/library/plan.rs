@@ -68,6 +68,8 @@ pub(super) struct ClaimPlan {
     pub(super) is_sealed: bool,
     /// Whether the space has so many other tuples that replicas use their indexes.
     pub(super) is_indexed: bool,
+    /// The time for lazy task creation, if most workers use the worker loop.
+    pub(super) loop_budget: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -80,6 +82,8 @@ pub(super) enum Scene {
     /// The replicas pause as in a run about pauses, while one client holds a claim.
     Pause,
     ForgedRecord,
+    /// Workers are stopped, fail and crash, without other faults.
+    Service,
     RoundTrips,
 }
 
@@ -151,12 +155,13 @@ impl Plan {
             0 => Scene::ForgedRecord,
             1 | 2 => Scene::Pause,
             3..=5 => Scene::Restore,
+            6..=9 => Scene::Service,
             _ => Scene::Tree,
         };
         // Access lists and files would not fit into the small quota.
         let is_tight = scene == Scene::Tree && rng.chance(200);
         let work = Self::of_work(seed);
-        let may_lie = matches!(scene, Scene::Tree | Scene::ForgedRecord);
+        let may_lie = matches!(scene, Scene::Tree | Scene::ForgedRecord | Scene::Service);
         Self {
             subject: Subject::Claims,
             length: Length::Minutes,
@@ -178,6 +183,8 @@ impl Plan {
                 has_short_timeouts: rng.chance(400),
                 is_sealed: rng.chance(250),
                 is_indexed: rng.chance(400),
+                loop_budget: (rng.chance(500))
+                    .then(|| Duration::from_secs(rng.one_of([0, 1, 1, 30]))),
             },
             ..work
         }

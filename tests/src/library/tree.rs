@@ -71,7 +71,7 @@ struct Written {
     commit: usize,
     bytes: usize,
     fate: Fate,
-    /// Whether the tuple was visible before a restore. The backup may have no trace of it.
+    /// Whether the tuple may leave no trace: it was handled in memory, or visible before a restore.
     may_be_forgotten: bool,
 }
 
@@ -178,7 +178,7 @@ impl Tree {
     pub(super) fn on_restore(&mut self) {
         self.seen.clear();
         for tuple in &mut self.tuples {
-            tuple.may_be_forgotten = std::mem::take(&mut tuple.fate).entry.is_some();
+            tuple.may_be_forgotten |= std::mem::take(&mut tuple.fate).entry.is_some();
         }
     }
 
@@ -198,6 +198,14 @@ impl Tree {
             format!("a claim counts the deliveries of tuple {number}: {fate:?}")
         })?;
         Ok(number)
+    }
+
+    /// Notes that a handler has got a tuple. Returns whether it has done so in memory, so that the
+    /// tuple need never appear.
+    pub(super) fn on_handled(&mut self, number: usize) -> bool {
+        let tuple = &mut self.tuples[number];
+        tuple.may_be_forgotten |= tuple.fate.entry.is_none();
+        tuple.fate.entry.is_none()
     }
 
     /// Checks a tuple that an ordinary read has returned, which has begun at `began`. Returns its

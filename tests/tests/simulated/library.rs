@@ -57,7 +57,12 @@ fn library_claims_count_each_node_once() {
     let tell = |seed, violation: &str| panic!("seed {seed}: {violation}");
     let run = |seed| library::run_claims(seed, Detail::Nothing);
     let batch = run_all(1..2 * SEEDS + 1, 1, run, tell);
-    for situation in ["commit of several tuples", "tuple delivered again"] {
+    for situation in [
+        "commit of several tuples",
+        "tuple delivered again",
+        "tuple handled in memory",
+        "service on tuples",
+    ] {
         assert!(batch.coverage.contains_key(situation), "{situation}");
     }
 }

@@ -9,15 +9,19 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bts_core::content::NewTuple;
+use bts_core::expiry::Expiry;
 use bts_core::ids::{ContentHash, VersionId};
+use bts_core::state::State;
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::staging::{self, Staged};
+use crate::access::{millis, now_ms};
 use crate::config::Timeout;
 use crate::entries::lease::RENEWALS;
 use crate::entries::{Entries, UNDO_TIMEOUT};
@@ -32,6 +36,15 @@ pub(super) struct Holder {
     requests: mpsc::UnboundedSender<Request>,
     status: watch::Receiver<Status>,
     turn: Arc<Mutex<()>>,
+    /// Whether the program has the claim, so that dropping the claim counts a delivery.
+    is_received: Arc<AtomicBool>,
+}
+
+/// Whether the end of a claim increases the delivery count of its tuple.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::space) enum Count {
+    Delivery,
+    Nothing,
 }
 
 /// A lock guard: the exclusive right to prepare a commit. The guard lives until the commit has an
@@ -61,9 +74,17 @@ enum Status {
 }
 
 #[derive(Debug)]
+enum Action {
+    Commit(Commit, Turn),
+    /// Makes the tuple visible after this delay.
+    Release(Count, Duration),
+    /// Renews the claim, and so changes what its expiry counts.
+    Renew(Count),
+}
+
+#[derive(Debug)]
 struct Request {
-    /// `None` releases the claim.
-    commit: Option<(Commit, Turn)>,
+    action: Action,
     /// The steps of the request, which explain a timeout.
     work: CallState,
     /// Cancelled when the caller stops waiting.
@@ -93,9 +114,19 @@ struct Claimed {
     hash: ContentHash,
     /// Each renewal writes the same content.
     content: NewTuple,
+    earlier_deliveries: u32,
+    is_received: Arc<AtomicBool>,
     interval: Duration,
     renew_at: Instant,
     status: watch::Sender<Status>,
+}
+
+impl Count {
+    /// Returns the state of a claim that follows this many deliveries.
+    pub(super) fn claimed_after(self, earlier: u32) -> State {
+        let deliveries = earlier.saturating_add(u32::from(self == Self::Delivery));
+        State::Claimed { deliveries }
+    }
 }
 
 impl Holder {
@@ -105,7 +136,9 @@ impl Holder {
         id: VersionId,
         hash: ContentHash,
         content: NewTuple,
+        earlier_deliveries: u32,
     ) -> Result<Self, Error> {
+        let is_received = Arc::<AtomicBool>::default();
         let interval = Duration::from_millis(space.claim_ttl_ms()) / RENEWALS;
         let (status_sender, status) = watch::channel(Status::Held);
         let claimed = Claimed {
@@ -114,6 +147,8 @@ impl Holder {
             id,
             hash,
             content,
+            earlier_deliveries,
+            is_received: Arc::clone(&is_received),
             interval,
             renew_at: Instant::now() + interval,
             status: status_sender,
@@ -125,7 +160,16 @@ impl Holder {
             requests,
             status,
             turn: Arc::default(),
+            is_received,
         })
+    }
+
+    pub(super) fn note_received(&self) {
+        self.is_received.store(true, Ordering::Release);
+    }
+
+    pub(super) fn is_committed(&self) -> bool {
+        *self.status.borrow() == Status::Committed
     }
 
     pub(super) fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
@@ -169,34 +213,44 @@ impl Holder {
         commit: Commit,
         turn: Turn,
     ) -> Result<(), Error> {
-        let Some(result) = self.request(entries, Some((commit, turn))).await else {
+        let Some(result) = self.request(entries, Action::Commit(commit, turn)).await else {
             // The task ended before it received the request.
             return self.check_held().and(Err(Error::Closed));
         };
         result
     }
 
-    pub(super) async fn release(&self, entries: &Entries) -> Result<(), Error> {
+    pub(super) async fn release(
+        &self,
+        entries: &Entries,
+        count: Count,
+        delay: Duration,
+    ) -> Result<(), Error> {
+        self.unless_committed(entries, Action::Release(count, delay))
+            .await
+    }
+
+    pub(super) async fn renew(&self, entries: &Entries, count: Count) -> Result<(), Error> {
+        self.unless_committed(entries, Action::Renew(count)).await
+    }
+
+    async fn unless_committed(&self, entries: &Entries, action: Action) -> Result<(), Error> {
         entries.shared.check_process()?;
-        match self.request(entries, None).await {
+        match self.request(entries, action).await {
             Some(result) => result,
-            None if *self.status.borrow() == Status::Committed => Ok(()),
+            None if self.is_committed() => Ok(()),
             None => Err(Error::LeaseLost),
         }
     }
 
     /// Returns `None` if the claim ended before the request began.
-    async fn request(
-        &self,
-        entries: &Entries,
-        commit: Option<(Commit, Turn)>,
-    ) -> Option<Result<(), Error>> {
+    async fn request(&self, entries: &Entries, action: Action) -> Option<Result<(), Error>> {
         let work = CallState::begin();
         let abandoned = CancellationToken::new();
         let abandon = abandoned.clone().drop_guard();
         let (reply, mut replied) = oneshot::channel();
         let request = Request {
-            commit,
+            action,
             work: work.clone(),
             abandoned,
             reply,
@@ -227,6 +281,17 @@ impl Holder {
         }
         result
     }
+}
+
+/// Sets the TTL of a claimed content, and the time that listings show. Replicas ignore this time,
+/// because the TTL is short.
+pub(super) fn with_times(mut claimed: NewTuple, ttl_ms: u64, written_at_ms: u64) -> NewTuple {
+    claimed.attributes.get_or_insert_default().expiry = Some(Expiry {
+        ttl_ms,
+        written_at_ms,
+        parent: None,
+    });
+    claimed
 }
 
 /// Waits briefly for the outcome of a request that has timed out, so that the error can rule out an
@@ -260,34 +325,65 @@ impl Claimed {
                 biased;
                 request = requests.recv() => match request {
                     Some(request) => self.on_request(request).await,
-                    None => drop(self.release().await),
+                    None => self.abandon().await,
                 },
-                () = shutdown.requested() => drop(self.release().await),
-                () = sleep_until(self.renew_at) => {
-                    if !self.renew().await {
-                        self.status.send_replace(Status::Lost);
-                    }
-                }
+                () = shutdown.requested() => self.abandon().await,
+                () = sleep_until(self.renew_at) => drop(self.keep().await),
             }
         }
     }
 
     async fn on_request(&mut self, request: Request) {
         let steps = async {
-            match request.commit {
-                Some((commit, _turn)) => self.commit(commit, &request.abandoned).await,
-                None => Reply::Done(self.release().await),
+            match request.action {
+                Action::Commit(commit, _turn) => self.commit(commit, &request.abandoned).await,
+                Action::Release(count, delay) => Reply::Done(self.release(count, delay).await),
+                Action::Renew(count) => {
+                    self.set_count(count);
+                    Reply::Done(self.keep().await)
+                }
             }
         };
         let reply = request.work.scope(steps).await;
         let _ = request.reply.send(reply);
     }
 
-    async fn release(&mut self) -> Result<(), Error> {
+    /// Releases a claim that was dropped, or whose client closes.
+    async fn abandon(&mut self) {
+        let count = if self.is_received.load(Ordering::Acquire) {
+            Count::Delivery
+        } else {
+            Count::Nothing
+        };
+        let _ = self.release(count, Duration::ZERO).await;
+    }
+
+    /// A delayed tuple is a claim that nobody renews, with the time of its expiry as its start.
+    async fn release(&mut self, count: Count, delay: Duration) -> Result<(), Error> {
         self.status.send_replace(Status::Lost);
-        let returned = self.content.patched();
+        self.set_count(count);
+        let returned = if delay.is_zero() {
+            self.content.patched()
+        } else {
+            let (ttl_ms, content) = (millis(delay), self.content.clone());
+            Some(with_times(content, ttl_ms, now_ms() + ttl_ms))
+        };
         let swap = self.entries.compare_and_swap(&self.id, self.hash, returned);
         swap.await?.map(drop).ok_or(Error::LeaseLost)
+    }
+
+    fn set_count(&mut self, count: Count) {
+        let attributes = self.content.attributes.get_or_insert_default();
+        attributes.state = count.claimed_after(self.earlier_deliveries);
+    }
+
+    /// Renews the claim, or notes its loss.
+    async fn keep(&mut self) -> Result<(), Error> {
+        if self.renew().await {
+            return Ok(());
+        }
+        self.status.send_replace(Status::Lost);
+        Err(Error::LeaseLost)
     }
 
     /// Writes the next version. Returns false if the current version was, or may have been,

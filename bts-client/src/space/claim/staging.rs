@@ -114,6 +114,20 @@ impl<M: Mode> Space<M> {
             && entries.may_take(found)
             && entries.check_rights(&entries.name, Rights::Both).is_ok()
             && !self.is_skipped(UnreadableItem::Content(found.hash))
+            && !self.skips_reserved(found)
+    }
+
+    /// Skips the records of later releases, because removing such a record could lose a tuple.
+    fn skips_reserved(&self, record: &FoundVersion) -> bool {
+        let is_reserved = matches!(record.state(), State::Unfinished(note) if is_reserved(note));
+        if is_reserved {
+            self.remember_unreadable(UnreadableItem::Content(record.hash));
+            let (space, signer) = (self.name(), record.signer);
+            tracing::warn!(
+                "only a later release of BTS can finish a commit of the client {signer} in the space {space}: upgrade this client"
+            );
+        }
+        is_reserved
     }
 
     /// Finishes a commit whose holder has died or stalled. If this handle cannot read one of the
@@ -131,7 +145,8 @@ impl<M: Mode> Space<M> {
     async fn finish_record(&self, record: FoundVersion) -> Result<(), Error> {
         let mut own = Vec::new();
         let mut small = Vec::new();
-        for staged in read_staged(&self.entries, &record).await? {
+        let listed = read_staged(&self.entries, &record).await?.into_iter();
+        for staged in listed.filter(|staged| self.entries.may_take(staged)) {
             if staged.signer == self.entries.shared.public_key() {
                 own.push(staged);
                 continue;
@@ -268,8 +283,11 @@ pub(super) async fn remove_record(
 ///
 /// The result has only versions that the signer of the record has staged for the entry of the
 /// record, because a malicious client can list any entry. A malformed note lists nothing.
-async fn read_staged(entries: &Entries, record: &FoundVersion) -> Result<Vec<FoundVersion>, Error> {
-    let State::Unfinished(Note(note)) = record.state() else {
+pub(super) async fn read_staged(
+    entries: &Entries,
+    record: &FoundVersion,
+) -> Result<Vec<FoundVersion>, Error> {
+    let (State::Committed(Note(note)) | State::Unfinished(Note(note))) = record.state() else {
         return Ok(Vec::new());
     };
     let Ok(StagedList { session, versions }) = codec::decode_payload(note) else {
@@ -285,8 +303,14 @@ async fn read_staged(entries: &Entries, record: &FoundVersion) -> Result<Vec<Fou
         Ok::<_, Error>(current.filter(is_listed))
     };
     let found = try_join_all(versions.into_iter().map(read)).await?;
-    let is_staged = |found: &FoundVersion| is_staged_for(found, record) && entries.may_take(found);
+    let is_staged = |found: &FoundVersion| is_staged_for(found, record);
     Ok(found.into_iter().flatten().filter(is_staged).collect())
+}
+
+/// Returns whether a note begins with an empty list, and continues.
+fn is_reserved(Note(note): &Note) -> bool {
+    let start = codec::decode_start::<(Session, u64)>(note);
+    start.is_ok_and(|start| start.1 == 0 && note.len() > codec::encoded_len(&start))
 }
 
 fn is_staged_for(found: &FoundVersion, record: &FoundVersion) -> bool {
@@ -319,6 +343,57 @@ mod tests {
     use super::*;
     use crate::seal::Protection;
     use crate::{Client, Config, template};
+
+    #[tokio::test]
+    async fn reserved_note_is_left_to_a_later_release() -> Result<(), Box<dyn std::error::Error>> {
+        let cluster = Cluster::start(1, &["alice"])?;
+        let client = Client::connect(Config::load(cluster.settings("alice"))?).await?;
+        let space = client.space("default")?.without_timeout();
+        let empty = Staged(Vec::new()).note().0.to_vec();
+        for (number, note) in [(1, [&empty[..], &[7]].concat()), (2, empty)] {
+            space.out(("job", number)).await?;
+            let job = crate::Query::template(&template!["job", number]);
+            let free = space
+                .entries
+                .find(job.clone(), true)
+                .await?
+                .ok_or("it exists")?;
+            let record = content_of(&free).claimed(1).committed(note.into());
+            let entries = &space.entries;
+            entries
+                .compare_and_swap(&free.id, free.hash, Some(record))
+                .await?;
+            let unfinished = job.with_scope(bts_core::state::Scope::Claimable);
+            let record = entries.find(unfinished, true).await?.ok_or("it expires")?;
+            assert_eq!(space.can_finish(&record), number == 2);
+        }
+        space.wait_none(template!["job", 2]).await?;
+        assert_eq!(space.claims(template!["job", _]).await?.len(), 1);
+        Ok(())
+    }
+
+    /// The holder dies after its decision.
+    #[tokio::test]
+    async fn dump_has_the_tuples_of_an_unfinished_commit() -> Result<(), Box<dyn std::error::Error>>
+    {
+        let cluster = Cluster::start(1, &["alice"])?;
+        let client = Client::connect(Config::load(cluster.settings("alice"))?).await?;
+        let space = client.space("default")?.without_timeout();
+        space.out(("job",)).await?;
+        let job = crate::Query::template(&template!["job"]);
+        let free = space.entries.find(job, true).await?.ok_or("it exists")?;
+        let children = vec![Tuple(vec!["child".into(), 2.into()]); 2];
+        let staged = space.stage(children.clone(), &free.id.at(u64::MAX)).await?;
+        let record = content_of(&free).claimed(1).committed(staged.note());
+        let entries = &space.entries;
+        entries
+            .compare_and_swap(&free.id, free.hash, Some(record))
+            .await?;
+        let dumped: Vec<_> = futures_util::TryStreamExt::try_collect(space.dump(None)).await?;
+        assert_eq!(dumped, children);
+        assert_eq!(space.break_claims(template!["job"]).await?.left, 1);
+        Ok(())
+    }
 
     /// The holder dies after its decision. Bob does not know that Alice has sealed the space.
     #[tokio::test]

@@ -33,7 +33,7 @@ pub use resources::Resources;
 pub use state::{Priority, TaskState};
 pub(crate) use step::{
     Activity, Claimant, DECLINED, ERROR_BYTES, Event, LOST_BEFORE_ALONE, Renewal, Step, Success,
-    doubled, step,
+    step,
 };
 pub(crate) use task::{
     CANCELLED, Failure, FailureKind, Form, Group, History, ID_BYTES_MAX, InputId, Limits, Notice,

@@ -8,12 +8,10 @@ use super::task::{
 use crate::error::failed::FailureReason;
 use crate::tuple::Field;
 use crate::value::shortened;
+use crate::work::{ATTEMPTS, backoff_ms, doubled};
 
 /// The prefix of the report of a declined task. The reason follows.
 pub(crate) const DECLINED: &str = "declined: ";
-const ATTEMPTS: u32 = 3;
-const BACKOFF_MS: u64 = 3_000;
-const BACKOFF_MAX_MS: u64 = 3_600_000;
 /// How long a declined task is ranked behind all other tasks. The time doubles with each decline.
 const DECLINED_MS: u64 = 10_000;
 const DECLINED_MAX_MS: u64 = 600_000;
@@ -271,9 +269,7 @@ impl Task {
             _ if is_last => return Status::Failed(FailureReason::Attempts),
             FailureKind::RetryAfter(delay_ms) => delay_ms,
             FailureKind::Error | FailureKind::TimeLimit => {
-                let first_ms = limits.backoff_ms.unwrap_or(BACKOFF_MS);
-                let backoff_ms = doubled(first_ms, earlier, BACKOFF_MAX_MS.max(first_ms));
-                backoff_ms.saturating_add(random % (backoff_ms / 2 + 1))
+                backoff_ms(limits.backoff_ms, earlier, random)
             }
         };
         self.schedule(Some(now.saturating_add(delay_ms)), now)
@@ -354,9 +350,4 @@ impl Task {
         }
         errors.push(shortened(error, ERROR_BYTES));
     }
-}
-
-/// Returns `first`, doubled this many times, but at most `max`.
-pub(crate) fn doubled(first: u64, times: u32, max: u64) -> u64 {
-    first.saturating_mul(2u64.saturating_pow(times)).min(max)
 }

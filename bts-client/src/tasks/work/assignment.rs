@@ -11,14 +11,14 @@ use tokio::sync::oneshot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::attempt::{Attempt, Disposition, Execution};
-use super::outcome::Outcome;
-use super::panics;
 use super::parts::PendingInput;
 use super::workspace::Workspace;
 use crate::access::millis;
 use crate::error::Error;
 use crate::tasks::record::{ERROR_BYTES, Failure, FailureKind};
 use crate::value::{from_field, shortened, to_field};
+use crate::work::Outcome;
+use crate::work::panics;
 
 /// A batch ends after this time, so that other workers can share its remaining inputs.
 const BATCH_TIME_MAX: Duration = Duration::from_secs(1);

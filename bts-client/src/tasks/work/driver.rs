@@ -21,7 +21,6 @@ use super::mailbox::{Allocation, FreeSlot, Instruction, Mailbox, Message, Taker}
 use super::requests;
 use super::scheduler::{ClaimId, Effect, Event, Mode, Plan, Scheduler, Searched, Time, WaitId};
 use super::sizes;
-use super::stopper::Stopper;
 use super::waiter::Waiter;
 use crate::error::Error;
 use crate::runtime::host;
@@ -30,6 +29,7 @@ use crate::tasks::record::Resources;
 use crate::tasks::record::tuple::Position;
 use crate::tasks::store::presence;
 use crate::tuple::Field;
+use crate::work::Stopper;
 
 /// A far deadline would overflow tokio's timer, so the driver wakes at least this often.
 const SLEEP_MAX: Duration = Duration::from_secs(24 * 3600);

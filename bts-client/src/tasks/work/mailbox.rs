@@ -6,8 +6,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::assignment::Assignment;
 use super::scheduler::{Event, WaitId};
-use super::stopper::Stopper;
 use crate::error::Error;
+use crate::work::Stopper;
 
 pub(super) type Mailbox = mpsc::UnboundedSender<Message>;
 

@@ -8,9 +8,9 @@ use serde::de::DeserializeOwned;
 
 use super::assignment::Assignment;
 use super::attempt::{Attempt, Disposition, Execution};
-use super::outcome::Outcome;
 use crate::error::Error;
 use crate::tasks::record::{Failure, FailureKind};
+use crate::work::Outcome;
 
 /// A lease on one input that this process works on. The client renews the claim in the background.
 /// Dropping the claim requeues the task, without counting an attempt. If a panic drops the claim,

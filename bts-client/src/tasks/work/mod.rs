@@ -8,7 +8,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `scheduler` | when to claim how many tasks, which slot gets which, and when to stop |
-//! | `outcome`, `panics`, `stopper`, `parts`, `workspace` | the outcome of an attempt, graceful shutdown, and the caches of inputs and files |
+//! | `parts`, `workspace` | the caches of inputs and files |
 //! | `eviction_reports` | reports the results that the worker evicts |
 //! | `attempt`, `context` | what a claim shares with its slot, and what all claims share |
 //! | `sizes` | finds the tasks that fit into the worker |
@@ -27,8 +27,6 @@ mod driver;
 mod eviction_reports;
 mod mailbox;
 mod manual;
-mod outcome;
-mod panics;
 mod parts;
 mod requests;
 mod runner;
@@ -36,7 +34,6 @@ mod scheduler;
 mod sizes;
 mod slots;
 mod sources;
-mod stopper;
 mod waiter;
 mod worker;
 mod workspace;
@@ -44,9 +41,6 @@ mod workspace;
 pub use attempt::{Attempt, TestAttempt};
 pub(crate) use context::{ClaimScope, Delivery, JobScope, Runs, Setup, Wanted};
 pub use manual::Claim;
-pub use outcome::{Outcome, TaskOutput};
 pub use runner::Runner;
-pub use scheduler::Worked;
-pub use stopper::Stopper;
-pub use worker::{Worker, default_slots};
+pub use worker::Worker;
 pub use workspace::{TaskDirectories, TaskDirectory};

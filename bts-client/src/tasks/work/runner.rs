@@ -1,13 +1,10 @@
 //! The trait through which a worker runs every input, and its implementations for functions.
 
-use std::sync::{Arc, mpsc};
-
-use tokio::sync::oneshot;
-use tracing::Span;
+use std::sync::Arc;
 
 use super::attempt::Attempt;
-use super::outcome::{Outcome, TaskOutput};
-use super::panics;
+use crate::work::thread::SlotThread;
+use crate::work::{Outcome, TaskOutput};
 
 /// Runs the inputs of one slot of a worker, one after the other. Pass it to
 /// [`Worker::run_with`](super::Worker::run_with).
@@ -95,15 +92,11 @@ pub trait Runner<T, R>: Send + 'static {
 /// Runs an async function, and drops its future when the attempt is stopped.
 pub(super) struct Function<F>(pub(super) Arc<F>);
 
-/// Runs a blocking function on a thread of its own. `spawn_blocking` is unsuitable, because tokio
-/// would wait for a blocked task when the process exits.
+/// Runs a blocking function on a thread of its own.
 pub(super) struct Blocking<F> {
     function: Arc<F>,
-    /// The thread ends when this is dropped.
-    thread: Option<mpsc::Sender<Call>>,
+    thread: SlotThread,
 }
-
-type Call = Box<dyn FnOnce() + Send>;
 
 impl<T: Send, R, F, Fut> Runner<T, R> for Function<F>
 where
@@ -123,24 +116,8 @@ impl<F> Blocking<F> {
     pub(super) fn new(function: Arc<F>) -> Self {
         Self {
             function,
-            thread: None,
+            thread: SlotThread::new(SlotThread::SERVE),
         }
-    }
-
-    fn thread(&mut self) -> std::io::Result<&mpsc::Sender<Call>> {
-        if let Some(thread) = self.thread.take() {
-            return Ok(self.thread.insert(thread));
-        }
-        let (thread, calls) = mpsc::channel::<Call>();
-        let runtime = tokio::runtime::Handle::current();
-        let serve = move || {
-            let _runtime = runtime.enter();
-            calls.into_iter().for_each(|call| call());
-        };
-        std::thread::Builder::new()
-            .name("bts-task".into())
-            .spawn(serve)?;
-        Ok(self.thread.insert(thread))
     }
 }
 
@@ -150,22 +127,8 @@ where
     O: TaskOutput<R>,
 {
     async fn run(&mut self, input: T, attempt: &Attempt) -> Outcome<R> {
-        let (sender, outcome) = oneshot::channel();
-        let function = Arc::clone(&self.function);
-        let attempt = attempt.clone();
-        let span = Span::current();
-        let call = move || {
-            let _span = span.enter();
-            let outcome = panics::catch(|| function(input, attempt).into_outcome());
-            let _ = sender.send(outcome.unwrap_or_else(Outcome::Failed));
-        };
-        match self.thread() {
-            Ok(thread) => drop(thread.send(Box::new(call))),
-            Err(error) => return Outcome::Declined(format!("cannot start a thread: {error}")),
-        }
-        outcome.await.unwrap_or_else(|_| {
-            self.thread = None;
-            Outcome::Failed("the slot's thread exited".into())
-        })
+        let (function, attempt) = (Arc::clone(&self.function), attempt.clone());
+        let call = move || function(input, attempt).into_outcome();
+        self.thread.call(call).await.unwrap_or_else(|failed| failed)
     }
 }

@@ -4,7 +4,6 @@
 use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt;
 use serde::Serialize;
@@ -17,21 +16,16 @@ use super::assignment::Assignment;
 use super::attempt::Attempt;
 use super::context::Context;
 use super::mailbox::Taker;
-use super::outcome::{Outcome, TaskOutput};
-use super::panics;
 use super::runner::{Blocking, Function, Runner};
-use super::scheduler::{Mode, Worked};
-use super::stopper::Stopper;
+use super::scheduler::Mode;
 use super::waiter::Waiter;
 use super::worker::Worker;
 use crate::error::Error;
 use crate::runtime::host;
-
-/// How long a worker that is ending waits for a runner whose attempt was stopped.
-const CLEAN_UP: Duration = Duration::from_secs(5);
-/// How long a stopped worker waits for the replicas. Tasks that the worker cannot release are
-/// requeued when their claims expire.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::work::Stopper;
+use crate::work::panics;
+use crate::work::{CLEAN_UP, RETURN_TIMEOUT, Worked};
+use crate::work::{Outcome, TaskOutput};
 
 struct Slot<S> {
     runner: S,

@@ -12,14 +12,13 @@ use super::driver::DriverHandle;
 use super::mailbox::Taker;
 use super::manual::Claim;
 use super::scheduler::Settings;
-use super::stopper::Stopper;
 use super::waiter::Waiter;
 use crate::entries::lease::Lease;
 use crate::error::Error;
 use crate::runtime::host;
 use crate::runtime::mutex::lock;
+use crate::work::{GRACE, Stopper, default_slots};
 
-const GRACE: Duration = Duration::from_secs(25);
 const RESULTS_MAX: u64 = 100_000;
 
 /// A worker of a queue. [`Tasks::worker`](crate::tasks::Tasks::worker) creates it, and
@@ -56,19 +55,6 @@ pub struct Worker<T, R> {
     parked: Mutex<Option<Waiter>>,
     driver: OnceLock<DriverHandle>,
     types: PhantomData<fn(T) -> R>,
-}
-
-/// Returns the number of processors that this process may use. Under Slurm, the number is at most
-/// that of the allocation, even if nothing enforces the allocation.
-pub fn default_slots() -> usize {
-    let available = std::thread::available_parallelism().map_or(1, usize::from);
-    let number = |name| std::env::var(name).ok()?.parse::<usize>().ok();
-    // Several tasks of one `srun` share the processors of their node.
-    let is_one_of_several = number("SLURM_STEP_NUM_TASKS").is_some_and(|tasks| tasks > 1);
-    let allocated = number("SLURM_CPUS_PER_TASK")
-        .or(is_one_of_several.then_some(1))
-        .or_else(|| number("SLURM_CPUS_ON_NODE"));
-    allocated.map_or(available, |allocated| allocated.clamp(1, available))
 }
 
 /// Returns the bytes of memory that this process may use: the limit of its host, its container, or

@@ -8,15 +8,18 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `workers`, `readers` | the programs that claim, and those that wait or read |
+//! | `workers`, `looping`, `readers` | the programs that claim by hand or with the worker loop, and those that wait or read |
 //! | `faults` | the faults that follow a step |
 //! | `holder` | the runs with a single holder: a pause of the cluster, and round trips |
+//! | `service` | the runs about what counts against a tuple |
 //! | `forged` | the run with a malicious commit record |
 
 mod faults;
 mod forged;
 mod holder;
+mod looping;
 mod readers;
+mod service;
 mod workers;
 
 use std::sync::Arc;
@@ -53,6 +56,7 @@ enum Role {
 pub(super) async fn run(lab: &Arc<Lab>) {
     match lab.plan.claims.scene {
         Scene::Tree | Scene::Restore => count_tree(lab).await,
+        Scene::Service => service::run(lab).await,
         Scene::Pause => _ = lab.run("w1", Faults::None, holder::outlast_pause).await,
         Scene::RoundTrips => _ = lab.run("w1", Faults::None, holder::count_round_trips).await,
         Scene::ForgedRecord => _ = lab.run("w1", Faults::None, forged::finish_record).await,
@@ -122,7 +126,15 @@ async fn play_in<M: Mode>(program: &Program, space: Space<M>, role: Role) {
     let lab = &program.lab;
     let checked = match role {
         Role::Founder => write_root(lab, &space).await,
-        Role::Worker => workers::work(program, &space).await,
+        Role::Worker => match lab
+            .plan
+            .claims
+            .loop_budget
+            .filter(|_| lab.rng().chance(800))
+        {
+            Some(budget) => looping::work(program, &space, budget).await,
+            None => workers::work(program, &space).await,
+        },
         Role::Waiter => readers::wait(program, &space).await,
         Role::Reader => readers::read(program, &space).await,
         Role::Successor => workers::succeed(program, &space).await,

@@ -43,7 +43,7 @@ struct Held<'a, M: Mode> {
 /// Works until the process dies.
 pub(super) async fn work<M: Mode>(program: &Program, space: &Space<M>) -> Checked {
     let lab = &program.lab;
-    let mut rng = lab.rng();
+    let (mut rng, mut began) = (lab.rng(), None);
     loop {
         let short = round_trips_up_to(lab, 5) + Duration::from_millis(1);
         let timeouts = [None, Some(AMPLE_TIMEOUT), Some(short)];
@@ -52,7 +52,7 @@ pub(super) async fn work<M: Mode>(program: &Program, space: &Space<M>) -> Checke
             is_private: lab.plan.claims.has_private_counts && rng.chance(400),
             is_erratic: true,
         };
-        work_once(program, space, nodes(), style).await?;
+        work_once(program, space, nodes(), style, &mut began).await?;
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn succeed<M: Mode>(program: &Program, space: &Space<M>) -> Che
                 let free = space.rd(nodes()).await.map_err(failed)?;
                 template_of(lab, number_of(&free).unwrap_or_default())
             };
-            work_once(program, space, template, Style::default()).await?;
+            work_once(program, space, template, Style::default(), &mut None).await?;
         }
     };
     let waiting = async {
@@ -85,23 +85,28 @@ pub(super) async fn succeed<M: Mode>(program: &Program, space: &Space<M>) -> Che
     }
 }
 
+/// `dropped` is the start of the dropped calls that the claim may continue.
 async fn work_once<M: Mode>(
     program: &Program,
     space: &Space<M>,
     template: Template,
     style: Style,
+    dropped: &mut Option<Duration>,
 ) -> Checked {
     let lab = &program.lab;
     let space = handle_for(&style.commit(program), space);
     let space = (style.timeout).map_or(space.clone(), |time| space.with_timeout(time));
-    let began = lab.now();
+    let began = dropped.take().unwrap_or(lab.now());
     let claim = match style.sometimes_dropped(lab, space.claim(template)).await {
         Some(Ok(claim)) => claim,
         Some(Err(error)) => {
             recover_from(program, &error).await;
             return Ok(());
         }
-        None => return Ok(()),
+        None => {
+            *dropped = Some(began);
+            return Ok(());
+        }
     };
     let deliveries = claim.deliveries();
     let number = (lab.tree()).on_claim(claim.tuple(), deliveries, (began, lab.now()))?;
@@ -179,7 +184,7 @@ impl<M: Mode> Held<'_, M> {
     /// Commits once. Returns whether the worker may still have its claim.
     async fn commit(&mut self) -> Result<bool, String> {
         let lab = &self.program.lab;
-        let items = self.draw_items();
+        let items = draw_items(lab, self.number, self.style.is_private);
         let commit = Commit {
             claimed: Some(self.number),
             ..self.style.commit(self.program)
@@ -268,27 +273,26 @@ impl<M: Mode> Held<'_, M> {
             format!("a holder that reaches the replicas keeps its claim: tuple {number}")
         })
     }
+}
 
-    /// Splits the node, counts its whole subtree, or only passes it on.
-    fn draw_items(&self) -> Vec<(Item, usize)> {
-        let lab = &self.program.lab;
-        let (tree, mut rng) = (lab.tree(), lab.rng());
-        let Item::Node(node) = tree.item(self.number) else {
-            return Vec::new();
-        };
-        let items = match rng.below(10) {
-            choice if choice < 2 || self.style.is_private => vec![Item::Count(tree.subtree(node))],
-            2 => vec![Item::Node(node)],
-            _ => {
-                let mut items: Vec<_> = tree.children(node).map(Item::Node).collect();
-                items.push(Item::Count(1 << node));
-                items.extend(rng.chance(400).then_some(Item::DeadEnd));
-                items
-            }
-        };
-        let with_size = |item| (item, value_bytes(lab));
-        items.into_iter().map(with_size).collect()
-    }
+/// Splits the node, counts its whole subtree, or only passes it on.
+pub(super) fn draw_items(lab: &Lab, number: usize, is_private: bool) -> Vec<(Item, usize)> {
+    let (tree, mut rng) = (lab.tree(), lab.rng());
+    let Item::Node(node) = tree.item(number) else {
+        return Vec::new();
+    };
+    let items = match rng.below(10) {
+        choice if choice < 2 || is_private => vec![Item::Count(tree.subtree(node))],
+        2 => vec![Item::Node(node)],
+        _ => {
+            let mut items: Vec<_> = tree.children(node).map(Item::Node).collect();
+            items.push(Item::Count(1 << node));
+            items.extend(rng.chance(400).then_some(Item::DeadEnd));
+            items
+        }
+    };
+    let with_size = |item| (item, value_bytes(lab));
+    items.into_iter().map(with_size).collect()
 }
 
 impl Style {

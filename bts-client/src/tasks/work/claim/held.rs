@@ -29,9 +29,9 @@ use crate::tasks::store::{Applied, Stored, is_interrupted, presence, with_retry}
 use crate::tasks::work::attempt::{Execution, OVERRUN_TIME};
 use crate::tasks::work::context::Context;
 use crate::tasks::work::context::Delivery;
-use crate::tasks::work::scheduler::Worked;
 use crate::tasks::work::workspace::Workspace;
 use crate::tuple::Field;
+use crate::work::Worked;
 
 /// Number of renewals within the TTL of a claim.
 const RENEWALS: u32 = 4;

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::events::{ClaimId, ClaimSummary, Effect, Mode, Ran, Time, WaitId, Won};
-use super::pace::BATCH_TIME;
 use super::{ClaimStage, Scheduler};
 use crate::tasks::record::Resources;
+use crate::work::pace::BATCH_TIME;
 
 /// A batch system signals a program and its worker in any order. A worker therefore records a
 /// failure only after surviving for as long as the attempt took, clamped to these limits.

@@ -8,6 +8,7 @@ use bts_core::ids::PublicKey;
 use super::usage::{Admitted, Usage};
 use crate::error::Error;
 use crate::tasks::record::Resources;
+use crate::work::Worked;
 
 /// The time since the start of the worker.
 pub(crate) type Time = Duration;
@@ -32,18 +33,6 @@ pub(crate) struct Settings {
     pub(crate) idle_timeout: Option<Duration>,
     pub(crate) claim_ttl: Duration,
     pub(crate) results_max: u64,
-}
-
-/// The statistics of a worker.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Worked {
-    /// Inputs that the worker finished successfully.
-    pub finished: u64,
-    /// Attempts that failed.
-    pub failed: u64,
-    /// Tasks that were cancelled, or given to another worker.
-    pub lost: u64,
 }
 
 /// The life cycle of a worker. The worker passes through these modes in order, but may skip some.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bts_core::ids::PublicKey;
 
 use super::events::Time;
-use crate::tasks::record::doubled;
+use crate::work::doubled;
 
 /// The number of consecutive failed attempts that trips the circuit breaker.
 const FAILURE_THRESHOLD: u32 = 3;

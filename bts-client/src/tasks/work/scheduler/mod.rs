@@ -7,7 +7,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `events` | the inputs and outputs |
-//! | `pace`, `health`, `quota`, `usage` | prefetching, the circuit breaker, the eviction of results, and each submitter's share of the quota |
+//! | `health`, `quota`, `usage` | the circuit breaker, the eviction of results, and each submitter's share of the quota |
 //! | `search`, `claims`, `bookings`, `ending` | the rules: when to search for tasks, the life cycle of a claim, the allocation of cores and memory, and shutdown |
 
 mod bookings;
@@ -15,7 +15,6 @@ mod claims;
 mod ending;
 mod events;
 mod health;
-mod pace;
 mod quota;
 mod search;
 #[cfg(test)]
@@ -28,14 +27,14 @@ use std::time::Duration;
 use bts_core::ids::PublicKey;
 use rand::rngs::StdRng;
 
+use crate::work::Worked;
+use crate::work::pace::PrefetchWindow;
 use bookings::Bookings;
-pub use events::Worked;
 pub(crate) use events::{
     ClaimId, ClaimSummary, Effect, Event, Mode, Plan, Probe, QuotaRequest, QuotaResponse, Ran,
     Search, Searched, Settings, Time, WaitId, Won,
 };
 use health::CircuitBreaker;
-use pace::PrefetchWindow;
 use quota::{Next, QuotaTracker};
 pub(crate) use usage::{Admitted, COUNTED_BY, Usage, key_in};
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bts_core::limits::RESERVED_AT_ONCE_MAX;
 
-use super::events::Time;
+/// A reading of a monotonic clock.
+type Time = Duration;
 
 /// The time to get new tasks, in round trips.
 const LEAD_ROUND_TRIPS: u32 = 2;
@@ -18,7 +19,7 @@ const LEAD_ROUND_TRIPS: u32 = 2;
 const SHORT_MIN: Duration = Duration::from_millis(50);
 /// Claims and results of short tasks are sent in batches that cover this time. Without batching,
 /// each costs the replicas several times as much.
-pub(super) const BATCH_TIME: Duration = Duration::from_millis(200);
+pub(crate) const BATCH_TIME: Duration = Duration::from_millis(200);
 /// A claim waits for a slot for this time, or for the time to get new tasks if that is longer.
 const PATIENCE_MIN: Duration = Duration::from_millis(500);
 /// The measurements are stale once no short task has finished for this multiple of that wait.
@@ -27,7 +28,7 @@ const STALE_FACTOR: u32 = 2;
 const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
-pub(super) struct PrefetchWindow {
+pub(crate) struct PrefetchWindow {
     slots: u32,
     /// The durations of the latest short tasks, the oldest first.
     short_tasks: VecDeque<Duration>,
@@ -37,14 +38,14 @@ pub(super) struct PrefetchWindow {
 }
 
 impl PrefetchWindow {
-    pub(super) fn new(slots: usize) -> Self {
+    pub(crate) fn new(slots: usize) -> Self {
         Self {
             slots: slots.try_into().unwrap_or(u32::MAX),
             ..Self::default()
         }
     }
 
-    pub(super) fn ahead(&self, now: Time) -> usize {
+    pub(crate) fn ahead(&self, now: Time) -> usize {
         if now < self.stale_at() {
             self.short_tasks.len()
         } else {
@@ -53,33 +54,33 @@ impl PrefetchWindow {
     }
 
     /// Returns when the measurements of short tasks become stale.
-    pub(super) fn stale_at(&self) -> Time {
+    pub(crate) fn stale_at(&self) -> Time {
         self.fresh_at + STALE_FACTOR * self.patience()
     }
 
     /// Returns how long a claim waits for a slot.
-    pub(super) fn patience(&self) -> Duration {
+    pub(crate) fn patience(&self) -> Duration {
         PATIENCE_MIN.max(LEAD_ROUND_TRIPS * self.round_trip)
     }
 
     /// Returns whether the latest tasks were short, however long ago that was.
-    pub(super) fn has_short_tasks(&self) -> bool {
+    pub(crate) fn has_short_tasks(&self) -> bool {
         !self.short_tasks.is_empty()
     }
 
-    pub(super) fn note_round_trip(&mut self, round_trip: Duration) {
+    pub(crate) fn note_round_trip(&mut self, round_trip: Duration) {
         self.round_trip = round_trip.min(ROUND_TRIP_MAX);
     }
 
     /// Keeps the measurements fresh during a pause, because a pause says nothing about the tasks.
-    pub(super) fn note_pause(&mut self, now: Time, pause: Duration) {
+    pub(crate) fn note_pause(&mut self, now: Time, pause: Duration) {
         if self.ahead(now) > 0 {
             self.fresh_at = self.fresh_at.max(now + pause);
         }
     }
 
     /// Notes that a task has succeeded after this time in its slot.
-    pub(super) fn note_success(&mut self, now: Time, took: Duration) {
+    pub(crate) fn note_success(&mut self, now: Time, took: Duration) {
         let lead = SHORT_MIN.max(LEAD_ROUND_TRIPS * self.round_trip);
         if took >= lead || self.ahead(now) == 0 {
             self.reset();
@@ -96,7 +97,7 @@ impl PrefetchWindow {
         self.fresh_at = self.fresh_at.max(now);
     }
 
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.short_tasks.clear();
     }
 }

@@ -10,14 +10,14 @@ pub struct Stopper {
 }
 
 impl Stopper {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let calls = watch::Sender::new(0);
         Self { calls }
     }
 
-    /// After the first call, the worker claims no more tasks, and lets the running tasks finish.
-    /// After the second call or the [grace period](super::Worker::grace), the worker stops the
-    /// running tasks, and requeues them.
+    /// After the first call, the worker claims no more tasks or tuples, and lets the running ones
+    /// finish. After the second call or the [grace period](crate::Worker::grace), the worker stops
+    /// them, and puts them back.
     ///
     /// A batch system that ends an allocation signals a worker and its programs in any order, and
     /// soon kills them. From the first call on, therefore, neither a failure (even just before the
@@ -34,7 +34,7 @@ impl Stopper {
     }
 
     /// Waits until there have been more than this many calls.
-    pub(super) async fn more_than(&self, seen: u8) {
+    pub(crate) async fn more_than(&self, seen: u8) {
         let _ = self.calls.subscribe().wait_for(|calls| *calls > seen).await;
     }
 }

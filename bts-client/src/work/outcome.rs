@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::time::Duration;
 
-/// The outcome of an attempt at one input.
+/// The outcome of an attempt at one input of a task, or at one tuple.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Outcome<R> {
@@ -14,15 +14,26 @@ pub enum Outcome<R> {
     Failed(String),
     /// Like `Failed`, but the next attempt is due after this time instead of the back-off.
     RetryAfter(Duration, String),
-    /// The task fails permanently with this error, without a retry.
+    /// The task fails permanently with this error, without a retry. A tuple becomes a dead letter.
     GiveUp(String),
     /// This worker cannot run the input, for example because a program is missing or the worker's
-    /// code is outdated. This does not count as an attempt. The task moves to the back of the queue
-    /// for a while.
+    /// code is outdated. This does not count as an attempt. A task moves to the back of the queue
+    /// for a while, and a tuple stays hidden for ten seconds.
     Declined(String),
 }
 
 impl<R> Outcome<R> {
+    /// Converts the result of a successful attempt, which may still fail.
+    pub fn and_then<S>(self, convert: impl FnOnce(R) -> Outcome<S>) -> Outcome<S> {
+        match self {
+            Self::Done(result) => convert(result),
+            Self::Failed(error) => Outcome::Failed(error),
+            Self::RetryAfter(time, error) => Outcome::RetryAfter(time, error),
+            Self::GiveUp(error) => Outcome::GiveUp(error),
+            Self::Declined(reason) => Outcome::Declined(reason),
+        }
+    }
+
     /// Returns the error of a failed attempt.
     pub fn error(&self) -> Option<&str> {
         match self {

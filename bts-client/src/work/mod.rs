@@ -1,0 +1,59 @@
+//! What the workers of tuples and of tasks share: their defaults, outcomes and statistics, graceful
+//! shutdown, prefetching, and the threads of their slots.
+
+mod outcome;
+pub(crate) mod pace;
+pub(crate) mod panics;
+mod stopper;
+pub(crate) mod thread;
+
+use std::time::Duration;
+
+pub use outcome::{Outcome, TaskOutput};
+pub use stopper::Stopper;
+
+pub(crate) const ATTEMPTS: u32 = 3;
+pub(crate) const GRACE: Duration = Duration::from_secs(25);
+/// How long a worker waits for an attempt that it has stopped.
+pub(crate) const CLEAN_UP: Duration = Duration::from_secs(5);
+/// How long a stopped worker waits for the replicas. The claims that it cannot release expire.
+pub(crate) const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
+const BACKOFF_MS: u64 = 3_000;
+const BACKOFF_MAX_MS: u64 = 3_600_000;
+
+/// The statistics of a worker.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Worked {
+    /// Inputs or tuples that the worker finished successfully.
+    pub finished: u64,
+    /// Attempts that failed.
+    pub failed: u64,
+    /// Tasks or tuples that were cancelled, or given to another worker.
+    pub lost: u64,
+}
+
+/// Returns the number of processors that this process may use. Under Slurm, the number is at most
+/// that of the allocation, even if nothing enforces the allocation.
+pub fn default_slots() -> usize {
+    let available = std::thread::available_parallelism().map_or(1, usize::from);
+    let number = |name| std::env::var(name).ok()?.parse::<usize>().ok();
+    // Several tasks of one `srun` share the processors of their node.
+    let is_one_of_several = number("SLURM_STEP_NUM_TASKS").is_some_and(|tasks| tasks > 1);
+    let allocated = number("SLURM_CPUS_PER_TASK")
+        .or(is_one_of_several.then_some(1))
+        .or_else(|| number("SLURM_CPUS_ON_NODE"));
+    allocated.map_or(available, |allocated| allocated.clamp(1, available))
+}
+
+/// Returns the delay after a failure that follows `earlier` ones: exponential back-off with jitter.
+pub(crate) fn backoff_ms(first_ms: Option<u64>, earlier: u32, random: u64) -> u64 {
+    let first_ms = first_ms.unwrap_or(BACKOFF_MS);
+    let backoff_ms = doubled(first_ms, earlier, BACKOFF_MAX_MS.max(first_ms));
+    backoff_ms.saturating_add(random % (backoff_ms / 2 + 1))
+}
+
+/// Returns `first`, doubled this many times, but at most `max`.
+pub(crate) fn doubled(first: u64, times: u32, max: u64) -> u64 {
+    first.saturating_mul(2u64.saturating_pow(times)).min(max)
+}
