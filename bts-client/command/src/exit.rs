@@ -29,7 +29,7 @@ pub(crate) enum Exit {
 impl From<ErrorKind> for Exit {
     fn from(kind: ErrorKind) -> Self {
         match kind {
-            ErrorKind::TaskFailed => Self::NotFound,
+            ErrorKind::TaskFailed | ErrorKind::DeadLetter => Self::NotFound,
             ErrorKind::Config | ErrorKind::Invalid | ErrorKind::TaskGone => Self::Usage,
             ErrorKind::Timeout | ErrorKind::Unfinished => Self::Timeout,
             ErrorKind::Refused => Self::Refused,
@@ -125,6 +125,9 @@ impl From<Error> for Failure {
             Error::Config(_) => {
                 "\njoin a cluster with `bts cluster join`, or name the settings of a client with --config or BTS_CONFIG\n\
                  to try BTS, run `bts up` in this directory, in another terminal"
+            }
+            Error::DeadLetter { .. } => {
+                "\n`bts claims ls` lists all dead letters, and `bts claims retry` runs them again"
             }
             Error::Sealed { .. } => "\npass --sealed FOUNDER, or --raw to bypass the encryption",
             Error::Unreadable { .. } => {

@@ -10,6 +10,7 @@ mod keys;
 mod output;
 mod process;
 mod seal;
+mod syntax;
 mod tasks;
 mod tuples;
 mod up;
@@ -28,13 +29,14 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use args::{Args, Command, TupleCommand};
+use args::{Args, Command};
 use cluster::evidence::{self, Evidence};
 use cluster::{ClusterCommand, admin, join, status};
 use exit::{Exit, Failure};
 use keys::lists;
 use output::{Output, Stderr};
 use tasks::verify::ReceiptCommand;
+use tuples::TupleCommand;
 use web::console;
 
 pub use args::help::ExternalCommand;
@@ -161,9 +163,10 @@ async fn connect_and_execute(
     config: Config,
     output: &Output,
 ) -> Result<Exit, Failure> {
+    let space = args.space();
     let as_operator = match &args.command {
         Command::Cluster(ClusterCommand::Admin(command)) => {
-            Some(admin::run(&config, args.space(), command, output).boxed_local())
+            Some(admin::run(&config, &space, command, output).boxed_local())
         }
         Command::Cluster(ClusterCommand::Backup(backup)) => {
             let has_timeout = args.given_timeout().is_some();
@@ -185,6 +188,7 @@ async fn connect_and_execute(
         Command::Cluster(ClusterCommand::Status { .. } | ClusterCommand::Evidence(_))
         | Command::Console(_)
         | Command::DemoWorker(_)
+        | Command::Tuples(TupleCommand::Work(_))
         | Command::Tasks(tasks::Command::Work(_)) => Client::start(config)?,
         _ => Client::connect(config).await?,
     };
@@ -200,7 +204,7 @@ async fn connect_and_execute(
 }
 
 async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, Failure> {
-    let mut space = client.space(args.space())?;
+    let mut space = client.space(&args.space())?;
     if let Some(limit) = args.size_limit {
         space = space.with_size_limit(limit);
     }

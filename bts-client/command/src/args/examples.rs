@@ -11,7 +11,16 @@ pub(super) const EXAMPLES: &[(&str, &str)] = &[
     ("inp", r#"bts inp --up-to 10 '("job", int)'"#),
     ("swap", r#"bts swap '("job", int)' '("done", $1)'"#),
     ("swapp", r#"bts swapp '("job", int)' '("done", $1)'"#),
+    (
+        "work",
+        r#"bts work '("page", string)' --field 1 --slots 8 -- ./crawl {}"#,
+    ),
     ("claim", CLAIM),
+    ("claims ls", r#"bts claims ls '("page", _)'"#),
+    ("claims break", r#"bts claims break '("page", "/faq")'"#),
+    ("claims retry", r#"bts claims retry '("page", _)'"#),
+    ("claims discard", r#"bts claims discard '("page", "/faq")'"#),
+    ("remove", r#"bts remove '("job", _)'"#),
     ("hold", r#"bts hold '("online", "paris")' -- ./server"#),
     ("count", r#"bts count '("job", _)'"#),
     ("wait-none", r#"bts wait-none '("job", _)'"#),
@@ -57,6 +66,10 @@ pub(super) const EXAMPLES: &[(&str, &str)] = &[
     ("key get", "bts key get config/color"),
     ("key set", "bts key set config/color blue --if-version 0"),
     ("key once", "bts key once release/1.0 approved"),
+    (
+        "key set-if-absent",
+        "bts key set-if-absent seen/faq paris --ttl 3600",
+    ),
     ("key delete", "bts key delete config/color"),
     (
         "key hold",

@@ -21,16 +21,16 @@ Tasks, keys and locks:
   lock              Use locks, semaphores, leader elections and barriers
 
 Tuples:
-  out               Write tuples
+  out, hold         Write tuples; hold removes its tuple when a program exits
   rd, rdp           Print a matching tuple; rdp does not wait for one
   take, inp         Remove and print a matching tuple; inp does not wait (`in` means take)
   swap, swapp       Replace a matching tuple atomically; swapp does not wait
-  claim             Run a program on a matching tuple, and replace the tuple with the output
-  hold              Write a tuple, and remove it when a program exits
+  work, claim       Replace each matching tuple, or one, with the output of a program
+  claims            List and break claims, and retry or discard dead letters
   count, wait-none  Count the matching tuples, or wait until there are none
   watch             Print matching tuples as clients write them
   load, dump        Import or export tuples
-  purge             Delete damaged tuples, or all data of this client
+  remove, purge     Delete matching tuples, damaged tuples, or all data of this client
   seal              Manage the key that encrypts the tuples of a space end to end
 
 Operations and tools:
@@ -60,6 +60,8 @@ Exit codes:
   0    success; cluster status: all replicas are ready, and there is no warning
   1    nothing matches (rdp, inp, swapp); the key has no value; there is no leader;
        --if-version does not match;
+       wait-none, work --until-empty: there is a dead letter;
+       remove, claims, key delete --prefix: some matches are left;
        lock run, lock semaphore with --try: the lock is busy;
        tasks map, wait: a task failed or is disputed;
        tasks cancel, retry, rm: a task is in the wrong state;
@@ -75,7 +77,7 @@ Exit codes:
   5    no quorum: too few replicas respond
   6    any other failure
   130  interrupted; a tuple that was being taken is put back;
-       tasks work exits with 0 after Ctrl-C or SIGTERM
+       work and tasks work exit with 0 after Ctrl-C or SIGTERM
   141  tasks map, wait: the reader closed the pipe before the last result
 
 claim, hold, key hold, lock run, lock semaphore and lock elect return their program's exit code,
@@ -90,43 +92,43 @@ const SCOPES: [(&str, Scope); 8] = [
     (
         "space",
         Scope::Only(
-            "out, rd, rdp, take, inp, swap, swapp, claim, hold, count, wait-none, watch, load, \
-             dump, purge, seal, tasks, key, counter, log, lock, receipt verify, cluster change, \
+            "out, rd, rdp, take, inp, swap, swapp, work, claim, claims, hold, count, wait-none, watch, load, \
+             dump, remove, purge, seal, tasks, key, counter, log, lock, receipt verify, cluster change, \
              bench",
         ),
     ),
     (
         "timeout",
         Scope::Except(
-            "up, tasks work, receipt, cluster found, cluster rescue, cluster restore, \
+            "up, work, tasks work, receipt, cluster found, cluster rescue, cluster restore, \
              cluster evidence check, replica, certs, completions, man",
         ),
     ),
     (
         "sealed",
         Scope::Only(
-            "out, rd, rdp, take, inp, swap, swapp, claim, count, wait-none, watch, load, dump, \
-             purge, seal replace, seal show",
+            "out, rd, rdp, take, inp, swap, swapp, work, claim, claims, count, wait-none, watch, load, dump, \
+             remove, purge, seal replace, seal show",
         ),
     ),
     (
         "raw",
         Scope::Only(
-            "out, rd, rdp, take, inp, swap, swapp, claim, hold, count, wait-none, watch, load, \
-             dump, purge, tasks, key, counter, log, lock elect, lock leader",
+            "out, rd, rdp, take, inp, swap, swapp, work, claim, claims, hold, count, wait-none, watch, load, \
+             dump, remove, purge, tasks, key, counter, log, lock elect, lock leader",
         ),
     ),
     (
         "size_limit",
         Scope::Only(
-            "rd, rdp, take, inp, swap, swapp, claim, watch, dump, purge, tasks, key get, \
+            "rd, rdp, take, inp, swap, swapp, work, claim, claims, watch, dump, purge, tasks, key get, \
              key once, key watch, log read, lock leader, serve",
         ),
     ),
     (
         "json",
         Scope::Except(
-            "console, out, hold, wait-none, seal forget, tasks debug, key set, key delete, key hold, \
+            "console, out, hold, wait-none, seal forget, tasks debug, key set, key hold, \
              lock run, lock semaphore, lock elect, cluster show, cluster pending, cluster change, \
              cluster repair, cluster invite, cluster join, cluster found, cluster restore, \
              replica, certs, completions, man",

@@ -1,32 +1,28 @@
-//! The command-line definition. The parser also validates tuples and templates, so that `bts`
-//! reports syntax errors before it connects.
+//! The command-line definition.
 
 mod examples;
 pub(crate) mod help;
 pub(crate) mod manual;
 
-use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bts_bench::Bench;
-use bts_client::text::{
-    ParseError, SwapTuple, escape, parse_replacement, parse_template, parse_tuple,
-};
-use bts_client::{Config, Template, Tuple};
+use bts_client::{Config, Tuple};
 use bts_core::ids::SpaceName;
 use clap::{Parser, Subcommand};
 
-use crate::authors::ShowAuthors;
 use crate::cluster::ClusterCommand;
 use crate::exit::{Exit, Failure};
-use crate::keys::hold::{LeaseTtl, LockCommand, Program};
+use crate::keys::hold::{LockCommand, Program};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand};
+use crate::process::command_line::SPACE_VARIABLE;
 use crate::seal::SealCommand;
+use crate::syntax::tuple;
 use crate::tasks;
 use crate::tasks::verify::ReceiptCommand;
+use crate::tuples::TupleCommand;
 use crate::up::{self, LIAR_COMMAND, Up, demo};
-use crate::value::Ttl;
 use crate::web::console::ConsoleOptions;
 
 /// Default timeout of `cluster status` and `cluster evidence` for each replica. It exceeds the 5 s
@@ -48,11 +44,11 @@ pub(crate) struct Args {
         value_name = "FILE"
     )]
     pub(crate) config: PathBuf,
-    /// The space (namespace) to use [default: `default`, or a new space for `bench`]
+    /// The space (namespace) to use [default: $BTS_SPACE, else `default`; for `bench`, a new space]
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) space: Option<String>,
     /// Timeout for each call, in seconds, or `none`. Without this option, `rd`, `take`, `swap`,
-    /// `claim`, `wait-none` and `tasks wait` block indefinitely. `tasks work` and `tasks map`
+    /// `claim`, `wait-none` and `tasks wait` block indefinitely. `work`, `tasks work` and `tasks map`
     /// ignore this timeout
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
@@ -147,113 +143,6 @@ pub(crate) enum Command {
     Man(manual::Pages),
 }
 
-/// The commands that also work in a sealed space.
-#[derive(Debug, Subcommand)]
-pub(crate) enum TupleCommand {
-    /// Write tuples
-    Out {
-        /// The tuples to write
-        #[arg(required = true, value_name = "TUPLE", value_parser = tuple)]
-        tuples: Vec<Tuple>,
-        /// Append the bytes of a file of any size to each tuple, as its last field (- is stdin)
-        #[arg(long)]
-        file: Option<PathBuf>,
-        #[command(flatten)]
-        ttl: Ttl,
-    },
-    /// Wait for a matching tuple, and print it
-    Rd(Read),
-    /// Print a matching tuple, if there is one
-    Rdp {
-        #[command(flatten)]
-        read: Read,
-        /// Print all matching tuples, unsorted, as the replicas list them
-        #[arg(long, conflicts_with = "field")]
-        all: bool,
-    },
-    /// Wait for a matching tuple, take it, and print it
-    #[command(visible_alias = "in")]
-    Take(Read),
-    /// Take a matching tuple and print it, if there is one
-    Inp {
-        #[command(flatten)]
-        read: Read,
-        /// Take up to this many matching tuples
-        #[arg(
-            long,
-            value_name = "COUNT",
-            default_value = "1",
-            conflicts_with = "field"
-        )]
-        up_to: NonZeroUsize,
-    },
-    /// Wait for a matching tuple, replace it atomically, and print the old tuple
-    Swap(Swap),
-    /// Replace a matching tuple, if there is one, and print the old tuple
-    Swapp(Swap),
-    /// Run a program on a matching tuple, and replace the tuple with the program's output
-    ///
-    /// The command waits for a match, hides it from other clients, and passes it to the program on
-    /// stdin. If the program exits with 0, the command commits the output: up to 256 tuples, one
-    /// per line. The new tuples replace the claimed tuple exactly once. If the program fails or bts
-    /// dies, the tuple becomes visible again, so the program may run more than once for one tuple.
-    /// --json passes the tuple as JSON.
-    Claim(ClaimOptions),
-    /// Wait until no tuple matches, including claimed ones
-    WaitNone {
-        /// The template that tuples must match
-        #[arg(value_parser = template)]
-        template: Template,
-    },
-    /// Print the number of matching tuples
-    Count {
-        /// The template that tuples must match
-        #[arg(value_parser = template)]
-        template: Template,
-    },
-    /// Delete damaged tuples, or all data of this client, and print the count
-    Purge {
-        /// Delete the matching tuples that have missing files or invalid seals
-        #[arg(value_parser = template, required_unless_present = "mine")]
-        template: Option<Template>,
-        /// Free this client's quota in the space: delete all tuples, tasks, results and key values
-        /// that this client wrote last, and its files in all other tasks. Locks and permanent data
-        /// are kept
-        #[arg(long, conflicts_with = "template")]
-        mine: bool,
-    },
-    /// Bulk-load tuples from a file
-    Load {
-        /// A JSON list of lists, or one tuple per line (- is stdin)
-        file: PathBuf,
-    },
-    /// Print all tuples of the space, or all that match, in a format that `load` reads
-    ///
-    /// A dump is not a snapshot: it may miss tuples that are written, taken or swapped
-    /// concurrently. A dump contains only the fields of tuples. To save keys, logs, tasks, TTLs and
-    /// access lists, use `bts cluster backup`.
-    Dump {
-        /// Print only the tuples that match this template
-        #[arg(value_parser = template)]
-        template: Option<Template>,
-    },
-    /// Print matching tuples as clients write them
-    Watch(Watch),
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Read {
-    /// The template that tuples must match
-    #[arg(value_parser = template)]
-    pub(crate) template: Template,
-    #[command(flatten)]
-    pub(crate) authors: ShowAuthors,
-    /// Print only this field, counted from 0. Text and bytes are written unchanged unless you use
-    /// --json or a terminal, so `> FILE` saves a large value
-    #[arg(long, value_name = "POSITION", conflicts_with = "author")]
-    pub(crate) field: Option<usize>,
-}
-
 impl Command {
     /// Returns whether the connection and all steps share one timeout. Other commands make a
     /// separate call for each input or request.
@@ -263,7 +152,10 @@ impl Command {
                 tuples.len() == 1 && file.is_none()
             }
             Self::Tuples(
-                TupleCommand::Load { .. } | TupleCommand::Dump { .. } | TupleCommand::Claim(_),
+                TupleCommand::Load { .. }
+                | TupleCommand::Dump { .. }
+                | TupleCommand::Claim(_)
+                | TupleCommand::Work(_),
             ) => false,
             Self::Tasks(command) => matches!(
                 command,
@@ -293,58 +185,11 @@ impl Command {
             Self::Lock(LockCommand::Run(_) | LockCommand::Semaphore(_) | LockCommand::Elect(_))
                 | Self::Hold { .. }
                 | Self::Key(KeyCommand::Hold(_))
-                | Self::Tuples(TupleCommand::Claim(_))
+                | Self::Tuples(TupleCommand::Claim(_) | TupleCommand::Work(_))
                 | Self::Serve(_)
                 | Self::Tasks(tasks::Command::Work(_))
         )
     }
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct ClaimOptions {
-    /// The template that tuples must match
-    #[arg(value_parser = template)]
-    pub(crate) template: Template,
-    /// Pass only this field, counted from 0. Text and bytes are passed unchanged
-    #[arg(long, value_name = "POSITION")]
-    pub(crate) field: Option<usize>,
-    #[command(flatten)]
-    pub(crate) lease_ttl: LeaseTtl,
-    #[command(flatten)]
-    pub(crate) ttl: Ttl,
-    /// The program and its arguments, after `--`. The program is killed if the claim is lost or bts
-    /// dies. BTS_DELIVERIES is the number of times the tuple was claimed, including this claim
-    #[arg(last = true, required = true, value_name = "PROGRAM")]
-    pub(crate) words: Vec<String>,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Watch {
-    /// The template that tuples must match
-    #[arg(value_parser = template)]
-    pub(crate) template: Template,
-    #[command(flatten)]
-    pub(crate) authors: ShowAuthors,
-    /// First print the tuples that already exist
-    #[arg(long)]
-    pub(crate) existing: bool,
-    /// Also print tuples that are taken, are replaced, or expire
-    #[arg(long)]
-    pub(crate) taken: bool,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Swap {
-    /// The template that tuples must match
-    #[arg(value_parser = template)]
-    pub(crate) template: Template,
-    /// The new tuple; $0, $1, ... are the fields of the old one
-    #[arg(value_name = "TUPLE", value_parser = replacement)]
-    pub(crate) replacement: SwapTuple,
-    #[command(flatten)]
-    pub(crate) authors: ShowAuthors,
-    #[command(flatten)]
-    pub(crate) ttl: Ttl,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -413,9 +258,11 @@ impl Args {
         }
     }
 
-    /// Returns the value of `--space`, or `default`. `bench` has another default.
-    pub(crate) fn space(&self) -> &str {
-        self.space.as_deref().unwrap_or("default")
+    /// Returns the value of `--space`, or else its default. `bench` has another default.
+    pub(crate) fn space(&self) -> String {
+        let inherited = std::env::var_os(SPACE_VARIABLE).filter(|name| !name.is_empty());
+        let inherited = inherited.map(|name| name.to_string_lossy().into_owned());
+        (self.space.clone().or(inherited)).unwrap_or_else(|| "default".into())
     }
 
     /// Returns the log level that applies if `RUST_LOG` is not set. `bench` and `up` log only
@@ -479,29 +326,6 @@ fn timeout(text: &str) -> Result<Timeout, String> {
         .ok_or_else(|| "expected seconds, such as 5 or 0.5, or `none`".into())
 }
 
-fn tuple(text: &str) -> Result<Tuple, String> {
-    parse_tuple(text).map_err(|error| point_out(text, &error))
-}
-
-fn template(text: &str) -> Result<Template, String> {
-    parse_template(text).map_err(|error| point_out(text, &error))
-}
-
-fn replacement(text: &str) -> Result<SwapTuple, String> {
-    parse_replacement(text).map_err(|error| point_out(text, &error))
-}
-
-/// Formats a parse error. If possible, shows `text` with a caret below the error position.
-fn point_out(text: &str, error: &ParseError) -> String {
-    match error {
-        ParseError::Syntax { column, .. } if *column <= 70 && escape(text) == text => {
-            let (shown, indent) = (text.chars().take(78).collect::<String>(), column - 1);
-            format!("{error}\n\n  {shown}\n  {:indent$}^", "")
-        }
-        other => other.to_string(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
@@ -535,13 +359,5 @@ mod tests {
         for wrong in ["", "-1", "1s", "nan", "1e30"] {
             assert!(timeout(wrong).is_err(), "{wrong}");
         }
-    }
-
-    #[test]
-    fn args_mistake_in_a_tuple_is_pointed_out() {
-        let error = tuple(r#"("täsk", next)"#).expect_err("next has no quotes");
-        let expected = "column 10: next is not a value; write text in quotes: \"next\"\n\
-                        \n  (\"täsk\", next)\n           ^";
-        assert_eq!(error, expected);
     }
 }

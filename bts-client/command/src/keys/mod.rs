@@ -3,7 +3,7 @@
 pub(crate) mod hold;
 pub(crate) mod lists;
 
-use bts_client::keys::{KeyEvent, Versioned};
+use bts_client::keys::{KeyChange, KeyEvent, Versioned};
 use bts_client::text::escape_json;
 use bts_client::text::json::field_value;
 use bts_client::{Authored, Client, Field, Space};
@@ -43,10 +43,22 @@ pub(crate) enum KeyCommand {
     },
     /// Set a write-once value, unless the key already has one, and print the permanent value
     Once(NamedValue),
+    /// Set a value unless the key has one, and print the value that the key then has
+    ///
+    /// Unlike the value of `once`, this value can expire, and can be changed and deleted.
+    SetIfAbsent {
+        #[command(flatten)]
+        new: NamedValue,
+        #[command(flatten)]
+        ttl: Ttl,
+    },
     /// Delete the value of a key
     Delete {
         /// The name of the key
         name: String,
+        /// Delete all keys with the prefix NAME, which must not be empty, and print their number
+        #[arg(long)]
+        prefix: bool,
     },
     /// Wait until a key has no value, set the value, and delete it when a program exits
     Hold(HeldValue),
@@ -156,7 +168,11 @@ pub(crate) async fn key(
         KeyCommand::Once(new) => {
             output.value(Some(space.key(&new.name).once(new.value.clone()).await?))
         }
-        KeyCommand::Delete { name } => Ok(Exit::found(space.key(name).delete().await?)),
+        KeyCommand::SetIfAbsent { new, ttl } => {
+            let key = ttl.apply(space).key(&new.name);
+            output.value(Some(key.set_if_absent(new.value.clone()).await?))
+        }
+        KeyCommand::Delete { name, prefix } => delete(space, name, *prefix, output).await,
         KeyCommand::Hold(HeldValue { new, program }) => {
             let hold = async |space: Space| space.key(&new.name).hold(&new.value).await;
             program.run(space, hold).await
@@ -167,18 +183,36 @@ pub(crate) async fn key(
             let line = |event| event_line(client, output, &event);
             output.stream(events, line).await
         }
-        KeyCommand::Watch { name, .. } => {
-            let changes = space.key(name).watch::<Field>().await?;
-            output
-                .stream(changes, |change| {
-                    if change.missed > 0 {
-                        output.message(&format!("missed {} versions", change.missed));
-                    }
-                    numbered(output, "version", change.version, change.value.as_ref())
-                })
-                .await
-        }
+        KeyCommand::Watch { name, .. } => watch(space, name, output).await,
     }
+}
+
+async fn watch(space: &Space, name: &str, output: &Output) -> Result<Exit, Failure> {
+    let changes = space.key(name).watch::<Field>().await?;
+    let line = |change: KeyChange<Field>| {
+        if change.missed > 0 {
+            output.message(&format!("missed {} versions", change.missed));
+        }
+        numbered(output, "version", change.version, change.value.as_ref())
+    };
+    output.stream(changes, line).await
+}
+
+async fn delete(
+    space: &Space,
+    name: &str,
+    is_prefix: bool,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    if !is_prefix {
+        return Ok(Exit::found(space.key(name).delete().await?));
+    }
+    // An unset shell variable must not delete all keys.
+    if name.is_empty() {
+        return Err(Failure::new(Exit::Usage, "the prefix is empty"));
+    }
+    let why = "they are permanent, held or write-protected, or have changed meanwhile";
+    output.removal(space.delete_keys(name).await?, why)
 }
 
 pub(crate) async fn counter(

@@ -10,7 +10,7 @@ pub(crate) mod table;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use bts_client::text::{escape, escape_json, show_tuple, show_tuple_as_json};
-use bts_client::{Error, Field, ResultStream, Tuple};
+use bts_client::{Error, Field, Removal, ResultStream, Tuple};
 use tokio::task::spawn_blocking;
 
 use crate::exit::{Exit, Failure};
@@ -50,6 +50,22 @@ impl Output {
             (Some(bytes), _) => drop(self.write(&[bytes, b"\n"].concat())?),
             (None, Field::Text(text)) if !self.json && escape(text) == *text => self.line(text)?,
             (None, other) => self.line(&self.show_value(Some(other)))?,
+        }
+        Ok(Exit::Done)
+    }
+
+    /// Prints how many items a command has removed or changed. Fails if it has left some, for this
+    /// reason.
+    pub(crate) fn removal(&self, removal: Removal, why: &str) -> Result<Exit, Failure> {
+        let Removal { removed, left, .. } = removal;
+        self.line(&if self.json {
+            serde_json::json!({ "count": removed, "left": left }).to_string()
+        } else {
+            removed.to_string()
+        })?;
+        if left > 0 {
+            let message = format!("left {left} of the matches: {why}");
+            return Err(Failure::new(Exit::NotFound, message));
         }
         Ok(Exit::Done)
     }

@@ -1,10 +1,14 @@
 //! The signals that request a graceful shutdown.
 
+use std::time::Duration;
 #[cfg(unix)]
 use std::{future::poll_fn, task::Poll};
 
+use bts_client::Stopper;
 #[cfg(unix)]
 use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::output::Output;
 
 /// A listener for termination signals. Once the listener exists, these signals no longer kill the
 /// process.
@@ -43,6 +47,30 @@ impl Signals {
             }
         }
         signals
+    }
+
+    /// Passes each signal to a worker, and tells the user what happens to the running `items`, which
+    /// come from this `source`.
+    pub(crate) async fn stop_worker(
+        &mut self,
+        stopper: Stopper,
+        grace: Duration,
+        (items, source): (&str, &str),
+        output: &Output,
+    ) -> ! {
+        loop {
+            self.next().await;
+            let is_first = !stopper.is_stopping();
+            stopper.stop();
+            output.message(&if is_first {
+                format!(
+                    "stopping: running {items} may finish within {} s; another Ctrl-C or SIGTERM returns them to the {source}",
+                    grace.as_secs_f64()
+                )
+            } else {
+                format!("stopping now: running {items} return to the {source}")
+            });
+        }
     }
 
     /// Waits for the next signal.

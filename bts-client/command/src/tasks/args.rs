@@ -45,7 +45,8 @@ pub(crate) enum Command {
     /// Start a worker, which runs a program for each task of a queue, on any number of hosts
     ///
     /// The task replaces each {} in the arguments; `map --help` lists the other placeholders. No
-    /// shell is involved, but the program may mistake a task that begins with - for an option.
+    /// shell is involved, but the program may mistake a task that begins with - for an option. A
+    /// placeholder inside the script of `sh -c` is refused: write `sh -c '... "$1"' sh {}`.
     /// Without a placeholder, the program reads the task from stdin: with a line feed if the task
     /// was pushed as a line, and otherwise byte for byte. The program's stdout is the result, byte
     /// for byte.
@@ -64,7 +65,8 @@ pub(crate) enum Command {
     /// id. BTS_TASK_SLOT is a number from 0 to --slots minus 1 that is unique among this worker's
     /// running programs, for example to choose a GPU. BTS_TASK_SLOTS lists all slot numbers of a
     /// task with --cores, separated by commas. BTS_TASK_CHECKED is 1 for a checked task (see
-    /// --attesters of `push`), and otherwise 0.
+    /// --attesters of `push`), and otherwise 0. Without a wrapper, BTS_CONFIG and BTS_SPACE name the
+    /// worker's settings and space.
     ///
     /// A task with files (--file or --return of `map` and `push`) runs in a fresh directory below
     /// $TMPDIR that contains only the task's files, so use absolute paths for your own scripts and
@@ -463,7 +465,7 @@ pub(super) struct ResourceOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct Limits {
-    /// Attempts per task, including the first [default: 3]
+    /// Number of attempts, including the first [default: 3]
     #[arg(long, value_name = "NUMBER")]
     pub(crate) attempts: Option<NonZeroU32>,
     /// Delay after the first failed attempt. It doubles after each further failure [default: 3]

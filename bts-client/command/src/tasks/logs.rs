@@ -6,11 +6,11 @@ use bts_client::tasks::{Handle, LogPart};
 use bts_client::{Client, Field, PublicKey};
 use serde_json::json;
 
-use super::program::with_line_feeds;
 use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::pipe;
 use crate::output::{Output, for_terminal};
+use crate::process::pipes::with_line_feeds;
 
 /// A terminal gets whole lines, or this many bytes.
 const LINE_BYTES_MAX: usize = 4096;

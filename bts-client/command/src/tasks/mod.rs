@@ -3,7 +3,6 @@
 mod answers;
 pub(crate) mod args;
 mod debug;
-mod executable;
 pub(crate) mod json;
 mod lines;
 mod list;
@@ -19,7 +18,7 @@ pub(crate) mod show;
 mod suggester;
 pub(crate) mod terminal;
 pub(crate) mod verify;
-mod work;
+pub(crate) mod work;
 mod wrapper;
 
 use std::ffi::OsString;

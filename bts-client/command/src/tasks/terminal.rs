@@ -35,7 +35,7 @@ pub(super) fn task(input: &Field) -> String {
 
 /// Returns the last line of an error or a log, which usually names the cause. Keeps an exit status
 /// in the first line.
-pub(super) fn last_line(text: &str) -> String {
+pub(crate) fn last_line(text: &str) -> String {
     let mut lines = text.trim().lines();
     let last = lines.next_back().unwrap_or_default().trim();
     let is_status = |line: &&str| line.starts_with("exit code ") || line.starts_with("killed by ");
@@ -65,7 +65,7 @@ pub(super) fn indented(text: &str, columns: usize) -> String {
     text.replace('\n', &format!("\n{:columns$}", ""))
 }
 
-pub(super) fn duration(time: Duration) -> String {
+pub(crate) fn duration(time: Duration) -> String {
     match time.as_secs() {
         0 => format!("{} ms", time.as_millis()),
         1..100 => format!("{:.1} s", time.as_secs_f64()),
@@ -75,6 +75,6 @@ pub(super) fn duration(time: Duration) -> String {
 }
 
 /// Formats a number with a noun, such as "1 task" or "2 tasks".
-pub(super) fn counted(number: u64, noun: &str) -> String {
+pub(crate) fn counted(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -1,6 +1,5 @@
 //! `bts tasks work`: runs a program for each task.
 
-use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -81,29 +80,25 @@ pub(super) async fn run(
     printer::set_bar_message("waiting for tasks");
     let worker = worker(&queue, options);
     let stopper = worker.stopper();
-    let mut serving = pin!(worker.run_with(move |_| runner.clone()));
-    let mut watching = pin!(watch_cluster(client, say));
-    let worked = loop {
-        tokio::select! {
-            never = &mut watching => never,
-            worked = &mut serving => break worked,
-            () = signals.next() => {}
-        }
-        let is_first = !stopper.is_stopping();
-        stopper.stop();
-        say(&if is_first {
-            format!(
-                "stopping: running tasks may finish within {} s; another Ctrl-C or SIGTERM returns them to the queue",
-                options.grace.as_secs_f64()
-            )
-        } else {
-            "stopping now: running tasks return to the queue".into()
-        });
+    let worked = tokio::select! {
+        never = watch_cluster(client, say) => never,
+        never = signals.stop_worker(stopper, options.grace, ("tasks", "queue"), output) => never,
+        worked = worker.run_with(move |_| runner.clone()) => worked,
     };
     printer::clear_bar();
+    print_summary(queue.name(), "task", worked?, output).await
+}
+
+/// Prints what a worker has done with its items, which `noun` names.
+pub(crate) async fn print_summary(
+    name: &str,
+    noun: &str,
+    worked: Worked,
+    output: &Output,
+) -> Result<Exit, Failure> {
     diagnostics::flush();
     // A worker must exit even if nobody reads its output.
-    let summary = summary(queue.name(), worked?, output.json);
+    let summary = summary(name, noun, worked, output.json);
     let output = *output;
     let printing = tokio::task::spawn_blocking(move || output.line(&summary));
     if let Ok(Ok(printed)) = tokio::time::timeout(FLUSH_TIMEOUT, printing).await {
@@ -132,7 +127,7 @@ async fn wait_for_cluster(client: &Client, say: impl Fn(&str)) -> Result<(), Err
 }
 
 /// Reports when the cluster becomes unavailable, and when it recovers.
-async fn watch_cluster(client: &Client, say: impl Fn(&str)) -> ! {
+pub(crate) async fn watch_cluster(client: &Client, say: impl Fn(&str)) -> ! {
     loop {
         tokio::time::sleep(QUIET_TIME).await;
         if let Err(error) = wait_for_cluster(client, &say).await {
@@ -166,7 +161,7 @@ fn worker(queue: &Queue, options: &WorkOptions) -> Worker<Field, Field> {
     worker
 }
 
-fn summary(queue: &str, worked: Worked, as_json: bool) -> String {
+fn summary(name: &str, noun: &str, worked: Worked, as_json: bool) -> String {
     let Worked {
         finished,
         failed,
@@ -176,12 +171,12 @@ fn summary(queue: &str, worked: Worked, as_json: bool) -> String {
     if as_json {
         return json!({ "finished": finished, "failed": failed, "lost": lost }).to_string();
     }
-    let (finished, failed) = (counted(finished, "task"), counted(failed, "attempt"));
+    let (finished, failed) = (counted(finished, noun), counted(failed, "attempt"));
     let lost = match lost {
         0 => String::new(),
         lost => format!(", {lost} cancelled or given to other workers"),
     };
-    format!("{queue}: {finished} finished, {failed} failed{lost}")
+    format!("{name}: {finished} finished, {failed} failed{lost}")
 }
 
 impl Runner<Field, Field> for Reporting {

@@ -18,9 +18,9 @@ use clap::Args;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 
-use super::executable::find;
 use super::seccomp::Filter;
 use crate::exit::{Exit, Failure};
+use crate::process::executable::find;
 
 /// The directory of the task replaces this text in the words of a wrapper.
 const PLACEHOLDER: &str = "{dir}";

@@ -1,15 +1,10 @@
 //! `bts dump`: prints all tuples of a space, or all that match. `bts load` can read the output.
 
-use bts_client::template::Pattern;
 use bts_client::{Error, Mode, Space, Template, Tuple};
-use bts_core::limits::FIELDS_MAX;
-use futures_util::{StreamExt, stream};
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-/// Maximum number of concurrent listings.
-const CONCURRENT: usize = 8;
 /// Number of sorted tuples that are printed with one write.
 const PRINTED_AT_ONCE: usize = 64;
 /// A warning that every dump prints, because a client cannot detect everything that its dump omits.
@@ -21,12 +16,7 @@ pub(crate) async fn run<M: Mode>(
     template: Option<&Template>,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    // A template matches tuples of one length only, so there is one listing for each length.
-    let all = (0..=FIELDS_MAX).map(|length| Template::new(vec![Pattern::Any; length]));
-    let templates: Vec<_> =
-        template.map_or_else(|| all.collect(), |template| vec![template.clone()]);
-    let mut listed = stream::iter(templates)
-        .flat_map_unordered(CONCURRENT, |template| space.rd_all_stream(template));
+    let mut listed = space.dump(template.cloned());
     let mut list = List { output, last: None };
     let (mut tuples, mut exit) = (Vec::new(), Exit::Done);
     while let Some(found) = listed.next().await {
@@ -40,9 +30,6 @@ pub(crate) async fn run<M: Mode>(
                 output.message(&error.to_string());
                 exit = Exit::Failed;
             }
-            // Sealed tuples cannot have as many fields as plain ones, so the longest templates are
-            // invalid in a sealed space.
-            Err(Error::Malformed(_)) if template.is_none() => {}
             Err(error) => return Err(error.into()),
         }
     }

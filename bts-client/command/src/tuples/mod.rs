@@ -1,21 +1,30 @@
 //! The commands that write, read and take tuples.
 
+mod args;
 mod claim;
+mod claims;
 pub(crate) mod dump;
 pub(crate) mod load;
+mod program;
 pub(crate) mod watch;
+mod work;
 
 use std::io::{Write, stdin, stdout};
 use std::path::Path;
 use std::sync::OnceLock;
 
-use bts_client::{Authored, Client, Field, Mode, Query, Space, Template, Tuple};
+use bts_client::{Authored, Client, Error, Field, Mode, Query, Space, Template, Tuple};
 
-use crate::args::{Read, Swap, TupleCommand};
 use crate::authors::ShowAuthors;
 use crate::exit::{Exit, Failure, after_writes};
 use crate::output::Output;
 use crate::tasks::terminal::progress_bar;
+
+pub(crate) use args::TupleCommand;
+use args::{Read, Swap};
+
+/// Why `bts remove` leaves tuples.
+const LEFT: &str = "they are claimed or held, or this client may not take them";
 
 pub(crate) async fn run<M: Mode>(
     client: &Client,
@@ -74,10 +83,12 @@ pub(crate) async fn run<M: Mode>(
                 taker.with_tuples(failure, "the swap stays in effect", old.as_slice())
             })
         }
-        TupleCommand::Claim(options) => options.run(space, output).await,
-        TupleCommand::WaitNone { template } => {
-            space.wait_none(template).await?;
-            Ok(Exit::Done)
+        TupleCommand::Work(options) => options.run(client, space, output).await,
+        TupleCommand::Claim(options) => options.run(client, space, output).await,
+        TupleCommand::Claims(command) => command.run(client, space, output).await,
+        TupleCommand::WaitNone { template } => wait_none(space, template).await,
+        TupleCommand::Remove { template } => {
+            output.removal(space.remove_all(template).await?, LEFT)
         }
         TupleCommand::Count { template } => output.value(Some(space.count(template).await?.into())),
         TupleCommand::Purge { template, .. } => {
@@ -90,6 +101,18 @@ pub(crate) async fn run<M: Mode>(
         TupleCommand::Load { file } => load::run(space, file, output).await,
         TupleCommand::Dump { template } => dump::run(space, template.as_ref(), output).await,
         TupleCommand::Watch(options) => watch::run(client, space, options, output).await,
+    }
+}
+
+async fn wait_none<M: Mode>(space: &Space<M>, template: &Template) -> Result<Exit, Failure> {
+    match space.wait_none(template).await {
+        Err(error @ Error::WaitedTooLong { .. }) => Err(Failure::new(
+            Exit::Timeout,
+            format!(
+                "{error}\n`bts rdp --all` lists the free tuples, and `bts claims ls` the claimed ones"
+            ),
+        )),
+        waited => Ok(waited.map(|()| Exit::Done)?),
     }
 }
 

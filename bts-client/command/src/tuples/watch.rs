@@ -2,7 +2,7 @@
 
 use bts_client::{Authored, Client, Event, Mode, Query, Space, WatchOptions};
 
-use crate::args::Watch;
+use super::args::Watch;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 

@@ -19,16 +19,14 @@ pub(super) async fn work(space: &Space) -> Result<!, Error> {
 }
 
 async fn expand(space: &Space, claim_time: Duration) -> Result<!, Error> {
-    let space = space.without_timeout();
-    loop {
-        let claim = space.claim(template!["board", ?String]).await?;
+    let expand = move |(_, board): (String, String)| async move {
         sleep(claim_time).await;
-        let children = children_of(&claim.tuple().1);
-        match claim.commit(children).await {
-            Ok(()) | Err(Error::LeaseLost) => {}
-            Err(error) => return Err(error),
-        }
-    }
+        children_of(&board)
+    };
+    // The demo kills workers at any time, which must not make a board a dead letter.
+    let worker = space.worker(template!["board", ?String]).attempts(u32::MAX);
+    worker.slots(1).run(expand).await?;
+    unreachable!("nobody stops the worker")
 }
 
 /// Starts one search after the other, and stores the number of solutions in a key.
@@ -45,7 +43,7 @@ pub(super) async fn repeat(space: &Space) -> Result<!, Error> {
 /// Lets the workers run one search, and returns the number of solutions.
 async fn search(space: &Space) -> Result<u64, Error> {
     let solutions = template!["solution", ?String];
-    space.take_up_to(usize::MAX, &solutions).await?;
+    space.remove_all(&solutions).await?;
     space.out(("board", "")).await?;
     space.wait_none(template!["board", ?String]).await?;
     space.count(&solutions).await

@@ -19,12 +19,20 @@ pub(crate) enum Placement {
     Isolated,
 }
 
+/// Returns the exit code that a shell would show.
+pub(crate) fn shell_code(status: std::process::ExitStatus) -> u8 {
+    let code = status.code();
+    #[cfg(unix)]
+    let code = code.or_else(|| Some(128 + std::os::unix::process::ExitStatusExt::signal(&status)?));
+    code.and_then(|code| code.try_into().ok())
+        .unwrap_or(u8::MAX)
+}
+
 #[cfg(unix)]
 mod unix {
     use std::collections::HashSet;
     use std::fs::File;
     use std::io::{self, IsTerminal};
-    use std::os::unix::process::ExitStatusExt;
     use std::path::Path;
     use std::time::{Duration, Instant};
 
@@ -154,10 +162,7 @@ mod unix {
             while self.has_survivors() && ended.elapsed() < GRACE {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            let code = status.code().or_else(|| Some(128 + status.signal()?));
-            Ok(code
-                .and_then(|code| code.try_into().ok())
-                .unwrap_or(u8::MAX))
+            Ok(super::shell_code(status))
         }
 
         /// Sends SIGTERM to an isolated program and its descendants, and waits up to `within` until

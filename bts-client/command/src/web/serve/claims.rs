@@ -1,4 +1,4 @@
-//! The endpoints for workers. This process holds the claims on the callers' behalf. A caller must
+//! The endpoints for workers on tasks and on tuples. This process holds the claims on the callers' behalf. A caller must
 //! renew each claim like a lease, because this process cannot detect whether the caller is alive.
 
 use std::collections::HashMap;
@@ -9,16 +9,18 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::routing::post;
-use bts_client::Field;
 use bts_client::tasks::{Claim, Outcome, Worker};
 use bts_client::text::json::field_value;
+use bts_client::{Authored, Field, Tuple};
+use futures_util::FutureExt;
+use futures_util::future::join_all;
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::json::{Answer, Empty, Kind, Problem, Seconds, SecondsOrZero, answer, field_of, parse};
+use super::json::{Answer, Kind, Problem, Seconds, SecondsOrZero, answer, field_of, parse};
 use super::tasks::{Names, Queue, within};
 use super::{Server, Shared};
 use crate::authors;
@@ -32,6 +34,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// time.
 const IDLE_MAX: Duration = Duration::from_secs(15);
 
+pub(super) type TupleClaim = bts_client::Claim<Authored<Tuple>>;
 type SharedWorker = Arc<Worker<Field, Field>>;
 /// A queue, the worker name that the caller chose, and the submitters that the worker trusts.
 type WorkerKey = (Names, String, Option<Vec<String>>);
@@ -47,11 +50,15 @@ pub(super) struct Claims {
 }
 
 struct CallerClaim {
-    claim: Claim<Field, Field>,
+    claimed: Claimed,
     lease: Duration,
     renewed: Instant,
-    /// Marks the worker as in use.
-    _worker: SharedWorker,
+}
+
+pub(super) enum Claimed {
+    /// The handle marks the worker as in use.
+    Task(Claim<Field, Field>, SharedWorker),
+    Tuple(Arc<TupleClaim>),
 }
 
 #[derive(Deserialize)]
@@ -68,6 +75,12 @@ struct Work {
 #[serde(deny_unknown_fields)]
 struct Renew {
     report: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Release {
+    delay: Option<SecondsOrZero>,
 }
 
 #[derive(Deserialize)]
@@ -107,16 +120,9 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
         queue = queue.trust(server.keys_of(clients)?);
     }
     let worker = claims.worker(&queue, (names, work.worker, work.trust));
-    let _waiting = claims.waiting.token();
-    let claim = tokio::select! {
-        biased;
-        () = claims.stopping.cancelled() => {
-            return Err(Kind::Stopping.because("`bts serve` is stopping, and hands out no more tasks"));
-        }
-        claim = within(&queue, work.timeout, "nothing was claimed", worker.claim()) => claim?,
-    };
+    let claiming = within(&queue, work.timeout, "nothing was claimed", worker.claim());
+    let claim = claims.unless_stopping(claiming).await?;
     // Nothing may be awaited from here on.
-    let name = random_text();
     let attempt = claim.attempt();
     let task = field_value(claim.input());
     let mut shown = json!({
@@ -124,18 +130,11 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
         "submitter": authors::json(&server.client, attempt.submitter()),
         "task": task,
         "attempt": attempt.number(),
-        "claim": name,
     });
     if let Some(directory) = attempt.directory() {
         shown["directory"] = directory.to_string_lossy().into();
     }
-    let held = CallerClaim {
-        claim,
-        lease: work.lease.map_or(RENEWAL_TIMEOUT, |lease| lease.0),
-        renewed: Instant::now(),
-        _worker: worker,
-    };
-    lock(&claims.by_name).insert(name, held);
+    shown["claim"] = claims.hold(Claimed::Task(claim, worker), work.lease).into();
     answer(shown)
 }
 
@@ -143,11 +142,13 @@ async fn renew(State(server): Shared, Path(name): Path<String>, body: Bytes) -> 
     let Renew { report } = parse(&body)?;
     let mut by_name = lock(&server.claims.by_name);
     let held = by_name.get_mut(&name);
-    let held = held.filter(|held| !held.claim.attempt().is_stopped());
+    let held = held.filter(|held| !held.claimed.is_lost());
     let held = held.ok_or_else(lost)?;
     held.renewed = Instant::now();
-    if let Some(report) = report {
-        held.claim.attempt().report(report);
+    match (report, &held.claimed) {
+        (Some(report), Claimed::Task(claim, _)) => claim.attempt().report(report),
+        (Some(_), Claimed::Tuple(_)) => return Err(other_kind("a tuple")),
+        (None, _) => {}
     }
     answer(json!({}))
 }
@@ -176,20 +177,85 @@ async fn decline(State(server): Shared, Path(name): Path<String>, body: Bytes) -
 }
 
 async fn release(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
-    server.claims.end(&name, None).await
+    let Release { delay } = parse(&body)?;
+    let (claims, delay) = (&server.claims, delay.map(|delay| delay.0));
+    match claims.of_tuple(&name) {
+        Ok(claim) => {
+            claims
+                .ending(&name, claim.release_after(delay.unwrap_or_default()))
+                .await
+        }
+        Err(problem) if delay.is_some() => Err(problem),
+        Err(_) => claims.end(&name, None).await,
+    }
+}
+
+impl Claimed {
+    fn is_lost(&self) -> bool {
+        match self {
+            Self::Task(claim, _) => claim.attempt().is_stopped(),
+            Self::Tuple(claim) => claim.lost().now_or_never().is_some(),
+        }
+    }
 }
 
 impl Claims {
+    /// Waits for a claim, unless the server stops.
+    pub(super) async fn unless_stopping<T>(
+        &self,
+        claiming: impl Future<Output = Result<T, Problem>>,
+    ) -> Result<T, Problem> {
+        let _waiting = self.waiting.token();
+        tokio::select! {
+            biased;
+            () = self.stopping.cancelled() => {
+                Err(Kind::Stopping.because("`bts serve` is stopping, and hands out no more work"))
+            }
+            claimed = claiming => claimed,
+        }
+    }
+
+    /// Holds a claim for a caller, and returns its name.
+    pub(super) fn hold(&self, claimed: Claimed, lease: Option<Seconds>) -> String {
+        let held = CallerClaim {
+            claimed,
+            lease: lease.map_or(RENEWAL_TIMEOUT, |lease| lease.0),
+            renewed: Instant::now(),
+        };
+        let name = random_text();
+        lock(&self.by_name).insert(name.clone(), held);
+        name
+    }
+
+    pub(super) fn of_tuple(&self, name: &str) -> Result<Arc<TupleClaim>, Problem> {
+        match &lock(&self.by_name).get(name).ok_or_else(lost)?.claimed {
+            Claimed::Tuple(claim) => Ok(Arc::clone(claim)),
+            Claimed::Task(..) => Err(other_kind("a task")),
+        }
+    }
+
+    /// Runs a call that ends the claim of a tuple. After an error, the caller keeps the claim.
+    pub(super) async fn ending(
+        &self,
+        name: &str,
+        call: impl Future<Output = Result<(), bts_client::Error>>,
+    ) -> Answer {
+        call.await?;
+        lock(&self.by_name).remove(name);
+        answer(json!({}))
+    }
+
     /// Drops the claims that have ended or were not renewed in time, and the idle workers.
     pub(super) async fn expire(&self) -> ! {
-        let has_ended = |held: &CallerClaim| {
-            held.claim.attempt().is_stopped() || held.renewed.elapsed() > held.lease
-        };
+        let has_ended =
+            |held: &CallerClaim| held.claimed.is_lost() || held.renewed.elapsed() > held.lease;
         loop {
             tokio::time::sleep(TICK).await;
             for (_, ended) in lock(&self.by_name).extract_if(|_, held| has_ended(held)) {
-                ended.claim.lose();
+                // Dropping the claim of a tuple counts a delivery.
+                if let Claimed::Task(claim, _) = ended.claimed {
+                    claim.lose();
+                }
             }
             lock(&self.workers).retain(|_, (worker, used)| {
                 if Arc::strong_count(worker) > 1 {
@@ -201,7 +267,7 @@ impl Claims {
     }
 
     /// Drains the server: hands out no more tasks, and waits until all claims have ended or `grace`
-    /// completes. Then returns the remaining tasks to their queues, which the client completes when
+    /// completes. Then returns the remaining tasks and tuples, which the client completes when
     /// it closes.
     pub(super) async fn stop(&self, grace: impl Future<Output = ()>) {
         self.stopping.cancel();
@@ -215,8 +281,15 @@ impl Claims {
         tokio::select! {
             biased;
             () = ended => {}
-            () = grace => lock(&self.by_name).clear(),
+            () = grace => {}
         }
+        let remaining = std::mem::take(&mut *lock(&self.by_name)).into_values();
+        let put_back = async |held: CallerClaim| {
+            if let Claimed::Tuple(claim) = held.claimed {
+                let _ = claim.put_back().await;
+            }
+        };
+        let _ = tokio::time::timeout(TICK, join_all(remaining.map(put_back))).await;
     }
 
     fn worker(&self, queue: &Queue, key: WorkerKey) -> SharedWorker {
@@ -230,18 +303,30 @@ impl Claims {
     /// Ends a claim, even if the caller disconnects meanwhile. Without an outcome, the task returns
     /// to the queue.
     async fn end(&self, name: &str, outcome: Option<Outcome<Field>>) -> Answer {
-        let held = lock(&self.by_name).remove(name).ok_or_else(lost)?;
+        if self.of_tuple(name).is_ok() {
+            return Err(other_kind("a tuple"));
+        }
+        let held = lock(&self.by_name).remove(name).map(|held| held.claimed);
+        let Some(Claimed::Task(claim, _worker)) = held else {
+            return Err(lost());
+        };
         match outcome {
-            Some(outcome) => held.claim.finish(outcome).await?,
-            None => held.claim.release().await?,
+            Some(outcome) => claim.finish(outcome).await?,
+            None => claim.release().await?,
         }
         answer(json!({}))
     }
 }
 
+fn other_kind(claimed: &str) -> Problem {
+    Kind::Invalid.because(format!(
+        "this request does not apply to the claim of {claimed}: see /openapi.yaml"
+    ))
+}
+
 fn lost() -> Problem {
     Kind::ClaimLost.because(
-        "the claim has ended or was not renewed in time, or its task was cancelled or took too long: stop working on the task",
+        "the claim has ended or was not renewed in time, or its task was cancelled or took too long: stop working on it",
     )
 }
 

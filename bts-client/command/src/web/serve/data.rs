@@ -29,6 +29,7 @@ enum Search {
     Inp,
     All,
     Count,
+    None,
 }
 
 #[derive(Deserialize)]
@@ -96,6 +97,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
         .route("/spaces/{space}/inp", search(Search::Inp))
         .route("/spaces/{space}/rd-all", search(Search::All))
         .route("/spaces/{space}/count", search(Search::Count))
+        .route("/spaces/{space}/wait-none", search(Search::None))
         .route("/spaces/{space}/swap", replace(true))
         .route("/spaces/{space}/swapp", replace(false))
         .route("/spaces/{space}/watch", post(watch))
@@ -171,6 +173,7 @@ async fn find(
         Search::In => found(&server, Some(space.take(query).await?)),
         Search::Inp => found(&server, space.inp(query).await?),
         Search::Count => json!({ "count": space.count(query).await? }),
+        Search::None => space.wait_none(query).await.map(|()| json!({}))?,
         Search::All => {
             let all = space.rd_all(query).await?.into_iter();
             json!({ "tuples": all.map(|tuple| found(&server, Some(tuple))).collect::<Value>() })
@@ -286,7 +289,7 @@ pub(super) async fn unless_sealed<T, E: From<Error>>(
     .await
 }
 
-fn found(server: &Server, found: Option<Authored<Tuple>>) -> Value {
+pub(super) fn found(server: &Server, found: Option<Authored<Tuple>>) -> Value {
     let tuple = found.as_ref().map(|found| tuple_values(&found.value));
     json!({ "tuple": tuple, "author": author(server, found) })
 }

@@ -107,6 +107,7 @@ pub(super) enum Kind {
     TooLarge,
     Unreadable,
     TaskFailed,
+    DeadLetter,
     Failed,
     NoQuorum,
     Stopping,
@@ -158,7 +159,7 @@ impl IntoResponse for Problem {
             Kind::ClaimLost => StatusCode::GONE,
             Kind::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Kind::Unreadable => StatusCode::UNPROCESSABLE_ENTITY,
-            Kind::TaskFailed => StatusCode::FAILED_DEPENDENCY,
+            Kind::TaskFailed | Kind::DeadLetter => StatusCode::FAILED_DEPENDENCY,
             Kind::Failed => StatusCode::INTERNAL_SERVER_ERROR,
             Kind::NoQuorum | Kind::Stopping => StatusCode::SERVICE_UNAVAILABLE,
             Kind::Timeout | Kind::Unfinished => StatusCode::GATEWAY_TIMEOUT,
@@ -178,7 +179,8 @@ impl From<Error> for Problem {
             ErrorKind::TaskFailed => Kind::TaskFailed,
             ErrorKind::TaskGone => Kind::NoSuchTask,
             ErrorKind::Unfinished => Kind::Unfinished,
-            ErrorKind::ClaimLost => Kind::ClaimLost,
+            ErrorKind::DeadLetter => Kind::DeadLetter,
+            ErrorKind::ClaimLost | ErrorKind::LeaseLost => Kind::ClaimLost,
             _ => Kind::Failed,
         };
         let reason = match &error {

@@ -5,6 +5,7 @@
 //! operation. If a cancelled take wins, the client puts the tuple back.
 
 mod claims;
+mod commits;
 mod data;
 mod json;
 mod tasks;
@@ -42,8 +43,8 @@ pub(crate) struct Serve {
     /// and receive the requests with their token [default: a free port]
     #[arg(long)]
     port: Option<u16>,
-    /// Grace period for workers to finish their tasks after the first Ctrl-C or SIGTERM. The tasks
-    /// then return to their queues
+    /// Grace period for workers to finish their tasks and tuples after the first Ctrl-C or SIGTERM.
+    /// These then return to their queues and spaces
     #[arg(long, value_name = "SECONDS", value_parser = value::seconds_or_zero, default_value = "25")]
     grace: Duration,
 }
@@ -77,6 +78,7 @@ impl Serve {
         let routes = data::routes()
             .merge(tasks::routes())
             .merge(claims::routes())
+            .merge(commits::routes())
             .layer(DefaultBodyLimit::max(
                 size_limit.try_into().unwrap_or(usize::MAX),
             ))

@@ -94,6 +94,26 @@ paths:
       responses:
         '200': { $ref: '#/components/responses/Count' }
         default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/claim:
+    parameters: [{ $ref: '#/components/parameters/space' }]
+    post:
+      operationId: claimTuple
+      summary: Claim a matching tuple, waiting for one
+      description: The claim hides the tuple. Renew it within `lease` seconds, and end it with `commit`, `release`, `put-back` or `give-up`. After a timeout, the tuple stays in the space.
+      requestBody: { $ref: '#/components/requestBodies/ClaimTuple' }
+      responses:
+        '200': { $ref: '#/components/responses/ClaimedTuple' }
+        default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/wait-none:
+    parameters: [{ $ref: '#/components/parameters/space' }]
+    post:
+      operationId: waitNone
+      summary: Wait until no tuple matches, not even a claimed one
+      description: Fails with `dead_letter` if a worker has given up on a matching tuple.
+      requestBody: { $ref: '#/components/requestBodies/Find' }
+      responses:
+        '200': { $ref: '#/components/responses/Done' }
+        default: { $ref: '#/components/responses/Error' }
   /spaces/{space}/watch:
     parameters: [{ $ref: '#/components/parameters/space' }]
     post:
@@ -280,7 +300,7 @@ paths:
     post:
       operationId: renew
       summary: Renew a claim
-      description: Fails with `claim_lost` if the task was cancelled, reached its time limit, or returned to the queue. Stop working on it then.
+      description: Fails with `claim_lost` if the task was cancelled, reached its time limit, or returned to the queue, or if the tuple has returned to the space. Stop working on it then.
       requestBody: { $ref: '#/components/requestBodies/Renew' }
       responses:
         '200': { $ref: '#/components/responses/Done' }
@@ -316,7 +336,36 @@ paths:
     parameters: [{ $ref: '#/components/parameters/claim' }]
     post:
       operationId: release
-      summary: Return a task to the queue, without counting an attempt
+      summary: Return a task to the queue, or a tuple to the space
+      description: A task counts no attempt. A tuple counts a delivery.
+      requestBody: { $ref: '#/components/requestBodies/Release' }
+      responses:
+        '200': { $ref: '#/components/responses/Done' }
+        default: { $ref: '#/components/responses/Error' }
+  /claims/{claim}/commit:
+    parameters: [{ $ref: '#/components/parameters/claim' }]
+    post:
+      operationId: commit
+      summary: Replace a claimed tuple by new tuples, exactly once
+      description: After an error other than `claim_lost`, you still have the claim.
+      requestBody: { $ref: '#/components/requestBodies/Commit' }
+      responses:
+        '200': { $ref: '#/components/responses/Done' }
+        default: { $ref: '#/components/responses/Error' }
+  /claims/{claim}/put-back:
+    parameters: [{ $ref: '#/components/parameters/claim' }]
+    post:
+      operationId: putBack
+      summary: Return a claimed tuple to the space, without counting a delivery
+      responses:
+        '200': { $ref: '#/components/responses/Done' }
+        default: { $ref: '#/components/responses/Error' }
+  /claims/{claim}/give-up:
+    parameters: [{ $ref: '#/components/parameters/claim' }]
+    post:
+      operationId: giveUp
+      summary: Replace a claimed tuple by a dead letter
+      requestBody: { $ref: '#/components/requestBodies/Decline' }
       responses:
         '200': { $ref: '#/components/responses/Done' }
         default: { $ref: '#/components/responses/Error' }
@@ -353,6 +402,37 @@ components:
             properties:
               template: { $ref: '#/components/schemas/Template' }
               timeout: { $ref: '#/components/schemas/Timeout' }
+    ClaimTuple:
+      required: true
+      content:
+        application/json:
+          schema:
+            type: object
+            additionalProperties: false
+            required: [template]
+            properties:
+              template: { $ref: '#/components/schemas/Template' }
+              lease: { $ref: '#/components/schemas/Lease' }
+              ttl: { $ref: '#/components/schemas/Ttl' }
+              timeout: { $ref: '#/components/schemas/Timeout' }
+    Commit:
+      required: true
+      content:
+        application/json:
+          schema:
+            type: object
+            additionalProperties: false
+            required: [tuples]
+            properties:
+              tuples: { type: array, maxItems: 256, items: { $ref: '#/components/schemas/Tuple' } }
+    Release:
+      content:
+        application/json:
+          schema:
+            type: object
+            additionalProperties: false
+            properties:
+              delay: { type: [number, 'null'], minimum: 0, maximum: 600, description: 'Only for a tuple: the seconds for which it stays hidden.' }
     Swap:
       required: true
       content:
@@ -763,11 +843,23 @@ components:
               attempt: { type: integer }
               claim: { type: string }
               directory: { type: string, description: 'Only for a task with files: its directory on the host of bts serve.' }
+    ClaimedTuple:
+      description: A claimed tuple. Deliveries are counted from 1.
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [tuple, author, deliveries, claim]
+            properties:
+              tuple: { $ref: '#/components/schemas/Tuple' }
+              author: { anyOf: [{ $ref: '#/components/schemas/Author' }, { type: 'null' }] }
+              deliveries: { type: integer }
+              claim: { type: string }
     Error:
       description: >-
         The kinds and their statuses are invalid 400, unauthorized 401, refused 403, no_such_path 404, no_such_task 404,
-        wrong_method 405, conflict 409, claim_lost 410, too_large 413, unreadable 422, task_failed 424, failed 500,
-        no_quorum 503, stopping 503, timeout 504, unfinished 504.
+        wrong_method 405, conflict 409, claim_lost 410, too_large 413, unreadable 422, task_failed 424, dead_letter 424,
+        failed 500, no_quorum 503, stopping 503, timeout 504, unfinished 504.
       content:
         application/json:
           schema:
@@ -776,7 +868,7 @@ components:
             properties:
               kind:
                 enum: [invalid, unauthorized, refused, no_such_path, no_such_task, wrong_method, conflict, claim_lost,
-                       too_large, unreadable, task_failed, failed, no_quorum, stopping, timeout, unfinished]
+                       too_large, unreadable, task_failed, dead_letter, failed, no_quorum, stopping, timeout, unfinished]
               message: { type: string }
               may_take_effect: { type: boolean, description: Whether the operation may have taken effect or may still do so. }
               reason: { $ref: '#/components/schemas/Reason' }

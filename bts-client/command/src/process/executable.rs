@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 /// Returns the absolute path of a program.
 #[cfg(unix)]
-pub(super) fn find(name: &Path) -> Result<PathBuf, String> {
+pub(crate) fn find(name: &Path) -> Result<PathBuf, String> {
     use rustix::fs::{Access, access};
 
     let path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
@@ -38,6 +38,6 @@ pub(super) fn find(name: &Path) -> Result<PathBuf, String> {
 
 /// Other systems have their own rules for finding a program.
 #[cfg(not(unix))]
-pub(super) fn find(name: &Path) -> Result<PathBuf, String> {
+pub(crate) fn find(name: &Path) -> Result<PathBuf, String> {
     Ok(name.canonicalize().unwrap_or(name.into()))
 }

@@ -1,0 +1,88 @@
+//! The endpoints that claim and commit tuples. `claims.rs` holds, renews and releases the claims.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{Path, State};
+use axum::routing::post;
+use bts_client::Query;
+use bts_client::text::{parse_template, parse_tuple};
+use serde::Deserialize;
+
+use super::claims::Claimed;
+use super::data::{found, unless_sealed};
+use super::json::{Answer, Empty, Kind, List, Problem, Seconds, answer, parse};
+use super::{Server, Shared};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Work {
+    template: List,
+    lease: Option<Seconds>,
+    ttl: Option<Seconds>,
+    timeout: Option<Seconds>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Commit {
+    tuples: Vec<List>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct GiveUp {
+    reason: String,
+}
+
+pub(super) fn routes() -> Router<Arc<Server>> {
+    Router::new()
+        .route("/spaces/{space}/claim", post(claim))
+        .route("/claims/{claim}/commit", post(commit))
+        .route("/claims/{claim}/put-back", post(put_back))
+        .route("/claims/{claim}/give-up", post(give_up))
+}
+
+async fn claim(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
+    let work: Work = parse(&body)?;
+    // The timeout of the request must not become that of the commit.
+    let space = server.space(&space, None, work.ttl)?;
+    let after = work.timeout.map_or(Duration::MAX, |timeout| timeout.0);
+    let query = parse_template(&work.template.0)?.with_author();
+    let claiming = async {
+        let claimed = tokio::time::timeout(after, unless_sealed(&space, space.claim(query))).await;
+        let nothing = |_| Kind::Timeout.because(format!("nothing was claimed within {after:?}"));
+        Ok::<_, Problem>(claimed.map_err(nothing)??)
+    };
+    let claim = server.claims.unless_stopping(claiming).await?;
+    // Nothing may be awaited from here on.
+    let mut shown = found(&server, Some(claim.tuple().clone()));
+    shown["deliveries"] = claim.deliveries().into();
+    shown["claim"] = server
+        .claims
+        .hold(Claimed::Tuple(Arc::new(claim)), work.lease)
+        .into();
+    answer(shown)
+}
+
+async fn commit(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
+    let Commit { tuples } = parse(&body)?;
+    let tuples = tuples.iter().map(|tuple| parse_tuple(&tuple.0));
+    let tuples: Vec<_> = tuples.collect::<Result<_, _>>()?;
+    let claim = server.claims.of_tuple(&name)?;
+    server.claims.ending(&name, claim.commit(tuples)).await
+}
+
+async fn put_back(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
+    let claim = server.claims.of_tuple(&name)?;
+    server.claims.ending(&name, claim.put_back()).await
+}
+
+async fn give_up(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
+    let GiveUp { reason } = parse(&body)?;
+    let claim = server.claims.of_tuple(&name)?;
+    server.claims.ending(&name, claim.give_up(&reason)).await
+}
