@@ -17,11 +17,13 @@ from ._child import Attempt, Declined, GiveUp, RetryAfter, current_attempt
 from ._executor import Executor
 from ._native import Prefix
 from ._tasks import Tasks
+from ._tuples import ClaimInfo, Removal
 from ._values import Field, Finished, JobPlan, KeyEvent, KeyInfo, LockInfo, LogPart, Pattern, Progress, QueueInfo, SpaceInfo, TaskInfo, Tuple, Verdict, Versioned, Vote, Worked, WorkerInfo
 from ._workers import Stopper
 from .errors import (
     ClosedError,
     ConfigError,
+    DeadLetterError,
     Error,
     ForkedError,
     LeaseLostError,
@@ -43,5 +45,5 @@ __all__ = [
     "QueueInfo", "RefusedError", "Space", "SealingKey", "Stopper", "Stream", "TaskError", "TaskGoneError", "TaskInfo",
     "Tasks", "TimeoutError", "Tuple", "UnfinishedError", "UnreadableError", "Versioned", "Worked", "WorkerInfo", "connect", "current_attempt",
     "KeyInfo", "LockInfo", "LogPart", "SpaceInfo", "ReceiptError", "Verdict", "Vote", "verify", "GiveUp", "RetryAfter", "JobPlan", "TaskSet",
-    "Claim", "KeyEvent", "Prefix",
+    "Claim", "KeyEvent", "Prefix", "ClaimInfo", "DeadLetterError", "Removal",
 ]  # fmt: skip

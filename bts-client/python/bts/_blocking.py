@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import time
@@ -12,10 +13,12 @@ from typing import Any, BinaryIO, Literal, TypeVar, cast
 from . import _calls, _native
 from ._calls import wait
 from ._checked import FilePath, file_names, paths
-from ._values import Codec, Field, Finished, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Verdict, Versioned, Worked, WorkerInfo, queue_info, verdict_of
+from ._tuples import ClaimInfo, Handler, Removal, Template, handler
+from ._tuples import fields as _stored
+from ._values import Codec, Field, Finished, Nested, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Verdict, Versioned, Worked, WorkerInfo, queue_info, verdict_of
 from ._values import JobPlan, KeyEvent, KeyInfo, LockInfo, LogPart, SpaceInfo, at_least, failure, found, items, plan_of
-from ._workers import Stopper, Supervisor, Threads
-from .errors import ClosedError, MissedEventsError
+from ._workers import Stopper, Supervisor, Threads, stopping_on_signals
+from .errors import ClosedError, Error, MissedEventsError
 
 __all__ = ["Claim", "Client", "Handle", "Key", "Lease", "Log", "Map", "Queue", "Space", "SealingKey", "Stream", "TaskSet", "connect"]
 
@@ -130,16 +133,18 @@ class Client:
 class Space:
     """A namespace for tuples, keys and queues, with its own permissions. Get it from `Client.space`.
 
-    A field of a tuple is a 64-bit int, a float, bool, str or bytes. Subclasses of these types are rejected.
+    A field of a tuple is a 64-bit int, a float, bool, str or bytes. Subclasses of these types are rejected. A list, a dict and
+    None are stored as JSON text, as in Rust.
 
     A template matches tuples of the same length. In a template, a value matches itself, a type matches all values of
-    this type, and ``...`` matches anything. As an exception, ``int`` matches only the integers below 2**63.
+    this type, and ``...`` matches anything. As an exception, ``int`` matches only the integers below 2**63. ``list`` and ``dict``
+    match any text, and return it decoded if it is a list, a dict or None. ``str`` and ``...`` return the text itself.
     """
 
     def __init__(self, native: _native.Space) -> None:
         self._native = native
 
-    def out(self, *fields: Field) -> None:
+    def out(self, *fields: Nested) -> None:
         """Write a tuple. Once this returns, the tuple is visible to every client that may read it, until it is taken or expires.
 
         Raises:
@@ -147,16 +152,16 @@ class Space:
         """
         self.out_all([fields])
 
-    def out_all(self, tuples: Iterable[Sequence[Field]]) -> None:
+    def out_all(self, tuples: Iterable[Sequence[Nested]]) -> None:
         """Write many tuples, several at a time.
 
         Raises:
             bts.Error: as for any write. Some of the tuples may be in the space.
         """
-        batch = [items(it) for it in tuples]
+        batch = [_stored(it) for it in tuples]
         wait(self._native.out_all(batch))
 
-    def out_file(self, *fields: Field, file: FilePath | BinaryIO) -> None:
+    def out_file(self, *fields: Nested, file: FilePath | BinaryIO) -> None:
         """Write a tuple, with the contents of a file of any size as an additional last field. This needs little memory.
 
         file: a path, or an object whose method ``read`` returns bytes. An interrupted upload resumes, even in a second call soon after.
@@ -166,9 +171,9 @@ class Space:
             bts.Error: as for any write. If `file` cannot be read, the exception is `bts.Error` itself, not `OSError`.
         """
         if isinstance(file, (str, os.PathLike)):
-            wait(self._native.out_file(fields, file))
+            wait(self._native.out_file(_stored(fields), file))
         else:
-            wait(self._native.out_stream(fields, file))
+            wait(self._native.out_stream(_stored(fields), file))
 
     def rd_stream(self, *template: Pattern) -> tuple[list[Field], Stream[bytes]]:
         """Wait for a matching tuple. Return its other fields, and a stream of its last field, which must be text or bytes of any size.
@@ -178,8 +183,7 @@ class Space:
             MalformedError: from the stream, if another client removes the tuple long before the download ends.
             bts.Error: as for any read.
         """
-        fields, call = wait(self._native.stream(template, False))
-        return fields, Stream(lambda: call, bytes)._begin()
+        return self._stream(template, False)
 
     def take_stream(self, *template: Pattern) -> tuple[list[Field], Stream[bytes]]:
         """Remove a tuple, and return it like `rd_stream`. If you close the stream before its end, the client puts the tuple back.
@@ -188,8 +192,11 @@ class Space:
             TimeoutError: nothing matched within the `timeout` of the space.
             bts.Error: as for `inp`.
         """
-        fields, call = wait(self._native.stream(template, True))
-        return fields, Stream(lambda: call, bytes)._begin()
+        return self._stream(template, True)
+
+    def _stream(self, template: Sequence[Pattern], takes: bool) -> tuple[list[Field], Stream[bytes]]:
+        fields, call = wait(self._native.stream(Template(template).stored, takes))
+        return list(Template(template[:-1]).found((fields, None, None))), Stream(lambda: call, bytes)._begin()
 
     def rd(self, *template: Pattern) -> Tuple:
         """Wait for a matching tuple, and return it without removing it.
@@ -198,7 +205,8 @@ class Space:
             TimeoutError: nothing matched within the `timeout` of the space.
             bts.Error: as for any read.
         """
-        return found(wait(self._native.read(template, True)))
+        query = Template(template)
+        return query.found(wait(self._native.read(query.stored, True)))
 
     def rdp(self, *template: Pattern) -> Tuple | None:
         """Return a matching tuple, or None if nothing matched at some instant during the call.
@@ -206,7 +214,8 @@ class Space:
         Raises:
             bts.Error: as for any read.
         """
-        return _maybe(wait(self._native.read(template, False)))
+        query = Template(template)
+        return query.maybe(wait(self._native.read(query.stored, False)))
 
     def take(self, *template: Pattern) -> Tuple:
         """Wait for a matching tuple, and remove and return it. No other take gets the same tuple. Linda calls this ``in``.
@@ -215,7 +224,8 @@ class Space:
             TimeoutError: nothing matched within the `timeout` of the space.
             bts.Error: as for `inp`.
         """
-        return found(wait(self._native.take(template, True)))
+        query = Template(template)
+        return query.found(wait(self._native.take(query.stored, True)))
 
     def inp(self, *template: Pattern) -> Tuple | None:
         """Remove and return a matching tuple, or return None like `rdp`.
@@ -223,9 +233,10 @@ class Space:
         Raises:
             bts.Error: as for any write. If the failed take still removes a tuple, the client tries to put the tuple back.
         """
-        return _maybe(wait(self._native.take(template, False)))
+        query = Template(template)
+        return query.maybe(wait(self._native.take(query.stored, False)))
 
-    def swap(self, template: Sequence[Pattern], replace: Callable[[Tuple], Sequence[Field]]) -> Tuple:
+    def swap(self, template: Sequence[Pattern], replace: Callable[[Tuple], Sequence[Nested]]) -> Tuple:
         """Wait for a matching tuple, atomically replace it by ``replace(old)``, and return the old tuple.
 
         If another client takes the tuple first, `replace` is called again with another match.
@@ -235,16 +246,18 @@ class Space:
             bts.Error: as for `swapp`.
             Exception: any exception that `replace` raises. The tuple is not changed.
         """
-        return found(wait(self._native.swap(items(template), lambda old: items(replace(found(old))), True)))
+        query = Template(template)
+        return query.found(wait(self._native.swap(query.stored, lambda old: _stored(replace(query.found(old))), True)))
 
-    def swapp(self, template: Sequence[Pattern], replace: Callable[[Tuple], Sequence[Field]]) -> Tuple | None:
+    def swapp(self, template: Sequence[Pattern], replace: Callable[[Tuple], Sequence[Nested]]) -> Tuple | None:
         """Replace a matching tuple like `swap`, or return None like `rdp`.
 
         Raises:
             bts.Error: as for any write. A retry may replace a second tuple.
             Exception: any exception that `replace` raises. The tuple is not changed.
         """
-        return _maybe(wait(self._native.swap(items(template), lambda old: items(replace(found(old))), False)))
+        query = Template(template)
+        return query.maybe(wait(self._native.swap(query.stored, lambda old: _stored(replace(query.found(old))), False)))
 
     def claim(self, *template: Pattern, lease: float = 15) -> Claim:
         """Return a claim (a lease that hides a tuple), to enter with ``with``. Entering waits for a match, and hides it.
@@ -256,7 +269,105 @@ class Space:
         Raises:
             bts.Error: when you enter or leave the block, see `Claim`.
         """
-        return Claim(lambda: self._native.claim(template, lease))
+        query = Template(template)
+        return Claim(lambda: self._native.claim(query.stored, lease), query)
+
+    def work(
+        self,
+        template: Sequence[Pattern],
+        function: Handler,
+        *,
+        slots: int | None = None,
+        attempts: int | None = None,
+        backoff: float | None = None,
+        time_limit: float | None = None,
+        expand_for: float | None = None,
+        until_empty: bool = False,
+        grace: float | None = None,
+        claim_ttl: float | None = None,
+        stopper: Stopper | None = None,
+    ) -> Worked:
+        """Replace each matching tuple by the tuples that ``function(tuple)`` returns or yields, in threads of this process.
+
+        slots: how many tuples are handled at a time. The default is the number of processors that this process may use.
+        attempts: the number of failed attempts after which a tuple becomes a dead letter. The default is 3.
+        backoff: the seconds before the first retry. The default is 3. The back-off doubles with each failure, up to ten minutes.
+        time_limit: the seconds after which a call fails. By default, there is no limit.
+        expand_for: lazy task creation. For these seconds, a slot handles the new tuples that match `template` in memory, and then
+            commits only the rest. `function` must depend only on its tuple.
+        until_empty: return like `wait_none`, when no tuple matches.
+        grace: the seconds for which running calls may continue after the first stop. The default is 25.
+        claim_ttl: the seconds without a renewal after which this worker loses its tuples, from 1 to 600. The default is 15.
+
+        The up to 256 new tuples appear exactly once, but `function` may run more than once. An exception fails the attempt; see also
+        `GiveUp`, `RetryAfter` and `Declined`. If a call is stopped, a coroutine is cancelled, but a synchronous function keeps its
+        slot until it returns.
+
+        In the main thread, SIGTERM and Ctrl-C act like `Stopper.stop`. After Ctrl-C, the call raises `KeyboardInterrupt`.
+
+        Raises:
+            ValueError: a setting is out of range.
+            DeadLetterError: with `until_empty`, a worker has given up on a matching tuple.
+            RefusedError: the client does not have a right that a worker needs.
+            ClosedError: the client is closed. An outage of the cluster only delays the worker.
+        """
+        at_least(1, slots=slots, attempts=attempts)
+        at_least(0.001, time_limit=time_limit)
+        settings = {"slots": slots, "attempts": attempts, "backoff": backoff, "time_limit": time_limit, "expand_for": expand_for}
+        query = Template(template)
+        handle = handler(function, query, None)
+        worker = self._native.worker(query.stored, handle, settings | {"until_empty": until_empty, "grace": grace, "claim_ttl": claim_ttl})
+        if stopper:
+            stopper._add(worker)
+        with stopping_on_signals(worker):
+            try:
+                return Worked(*wait(worker.run()))
+            finally:
+                worker.stop()
+                worker.stop()
+                with contextlib.suppress(Error):
+                    wait(worker.run())
+
+    def claims(self, *template: Pattern) -> list[ClaimInfo]:
+        """Return the matching tuples that are claimed or delayed, and then their dead letters.
+
+        Raises:
+            bts.Error: as for any read.
+        """
+        query = Template(template)
+        return [ClaimInfo(query.found((it[0], None, None)), *it[1:]) for it in wait(self._native.claims(query.stored))]
+
+    def break_claims(self, *template: Pattern) -> Removal:
+        """Make the matching claimed and delayed tuples visible at once. Their holders can then no longer commit.
+
+        Raises:
+            bts.Error: as for any write. Some of the claims may be broken.
+        """
+        return Removal(*wait(self._native.break_claims(Template(template).stored)))
+
+    def retry_dead_letters(self, *template: Pattern) -> Removal:
+        """Turn the dead letters of the matching tuples back into these tuples.
+
+        Raises:
+            bts.Error: as for any write. It is safe to retry.
+        """
+        return Removal(*wait(self._native.retry_dead_letters(Template(template).stored)))
+
+    def discard_dead_letters(self, *template: Pattern) -> Removal:
+        """Remove the dead letters of the matching tuples.
+
+        Raises:
+            bts.Error: as for any write. It is safe to retry.
+        """
+        return Removal(*wait(self._native.discard_dead_letters(Template(template).stored)))
+
+    def remove_all(self, *template: Pattern) -> Removal:
+        """Remove all matching tuples, one by one. Leave those that are claimed or held, or that this client may not take.
+
+        Raises:
+            bts.Error: as for any write. It is safe to retry.
+        """
+        return Removal(*wait(self._native.remove_all(Template(template).stored)))
 
     def wait_none(self, *template: Pattern) -> None:
         """Wait until no tuple matches. A claimed tuple counts as a match until all tuples of its commit have appeared.
@@ -264,10 +375,11 @@ class Space:
         Use this for termination detection, if processing a tuple spawns more matching tuples. Write the first tuple before you wait.
 
         Raises:
+            DeadLetterError: no tuple matches, but a worker has given up on one.
             TimeoutError: tuples still matched after the `timeout` of the space.
             bts.Error: as for any read.
         """
-        wait(self._native.wait_none(template))
+        wait(self._native.wait_none(Template(template).stored))
 
     def take_up_to(self, limit: int, *template: Pattern) -> list[Tuple]:
         """Remove and return up to `limit` matching tuples, without waiting for matches.
@@ -275,7 +387,8 @@ class Space:
         Raises:
             bts.Error: as for `inp`. Once the call has taken a tuple, it returns fewer tuples instead of raising.
         """
-        return [found(it) for it in wait(self._native.take_up_to(limit, template))]
+        query = Template(template)
+        return [query.found(it) for it in wait(self._native.take_up_to(limit, query.stored))]
 
     def count(self, *template: Pattern) -> int:
         """Return the number of matching tuples. The call takes longer the more tuples match.
@@ -283,7 +396,7 @@ class Space:
         Raises:
             bts.Error: as for any read.
         """
-        return cast(int, wait(self._native.count(template)))
+        return cast(int, wait(self._native.count(Template(template).stored)))
 
     def purge(self, *template: Pattern) -> int:
         """Remove the matching tuples that are damaged, and return their number. Tuples that are only too large are kept.
@@ -291,7 +404,7 @@ class Space:
         Raises:
             bts.Error: as for any write. Some of the tuples may be removed. It is safe to retry.
         """
-        return cast(int, wait(self._native.purge(template)))
+        return cast(int, wait(self._native.purge(Template(template).stored)))
 
     def rd_all(self, *template: Pattern) -> Stream[Tuple]:
         """Iterate over all matching tuples. This is not a snapshot: tuples written, taken or swapped meanwhile may be missing.
@@ -300,7 +413,8 @@ class Space:
             UnreadableError: from the stream, for each match that is damaged or too large. You can continue to read.
             bts.Error: from the stream, see `Stream`.
         """
-        return Stream(lambda: self._native.rd_all(template), found)._begin()
+        query = Template(template)
+        return Stream(lambda: self._native.rd_all(query.stored), query.found)._begin()
 
     def watch(self, *template: Pattern, existing: bool = False, taken: bool = False) -> Stream[Tuple]:
         """Iterate over the matching tuples that are written from now on, even if other clients take them at once.
@@ -313,7 +427,8 @@ class Space:
             UnreadableError: as for `rd_all`.
             bts.Error: from the stream, see `Stream`.
         """
-        return Stream(lambda: self._native.watch(template, existing, taken), _event)._begin()
+        query = Template(template)
+        return Stream(lambda: self._native.watch(query.stored, existing, taken), lambda it: _event(query, it))._begin()
 
     def queue(
         self,
@@ -416,6 +531,14 @@ class Space:
         """
         return [KeyInfo(*it) for it in wait(self._native.keys().names(prefix))]
 
+    def delete_keys(self, prefix: str) -> Removal:
+        """Delete the keys whose names begin with `prefix`, one by one. Leave those that are permanent, held or write-protected.
+
+        Raises:
+            bts.Error: as for any write. It is safe to retry.
+        """
+        return Removal(*wait(self._native.keys().delete_all(prefix)))
+
     def watch_keys(self, prefix: str = "") -> Stream[KeyEvent]:
         """Iterate over the current values of the keys whose names begin with `prefix`, and then over each change and deletion.
 
@@ -480,14 +603,14 @@ class Space:
         held = wait(self._native.keys().try_semaphore(name, permits, lease))
         return self.semaphore(name, permits, lease=lease)._holding(held) if held else None
 
-    def hold(self, *fields: Field, lease: float = 15) -> Lease:
+    def hold(self, *fields: Nested, lease: float = 15) -> Lease:
         """Keep a tuple in the space during ``with``.
 
         Raises:
             MalformedError: when you enter the block, if the tuple exceeds 64 KiB.
             bts.Error: when you enter or leave the block, see `Lease`.
         """
-        return Lease(lambda: self._native.keys().hold_tuple(fields, lease))
+        return Lease(lambda: self._native.keys().hold_tuple(_stored(fields), lease))
 
     def elect(self, name: str, value: Field, *, lease: float = 15) -> Lease:
         """Join a leader election. Be the leader during ``with``, and publish a value such as an address.
@@ -1118,6 +1241,14 @@ class Key:
         """
         return wait(self._keys.once(self._name, value))
 
+    def set_if_absent(self, value: Field) -> Any:
+        """Set the value unless the key has one. Return the value that the key then has, which can expire and be deleted.
+
+        Raises:
+            bts.Error: as for `set`. It is safe to retry.
+        """
+        return wait(self._keys.set_if_absent(self._name, value))
+
     def add(self, amount: int = 1) -> int:
         """Use the key as a counter: add a number atomically, and return the new count.
 
@@ -1198,11 +1329,11 @@ class Claim:
         bts.Error: as for any write. The tuple then reappears after `lease` seconds at the latest.
     """
 
-    def __init__(self, acquire: Callable[[], _native.Call]) -> None:
-        self._acquire = acquire
+    def __init__(self, acquire: Callable[[], _native.Call], template: Template) -> None:
+        self._acquire, self._template = acquire, template
         self._held: _Claimed | None = None
 
-    def commit(self, tuples: Iterable[Sequence[Field]] = ()) -> None:
+    def commit(self, tuples: Iterable[Sequence[Nested]] = ()) -> None:
         """Remove the claimed tuple, and write up to 256 new tuples. Each appears exactly once, even if this process dies.
 
         Raises:
@@ -1212,7 +1343,32 @@ class Claim:
             bts.Error: as for any write. Without `may_take_effect`, the claim is still held. Otherwise the commit takes effect completely
                 or not at all.
         """
-        wait(self._entered()[1].commit([items(it) for it in tuples]))
+        wait(self._entered()[1].commit([_stored(it) for it in tuples]))
+
+    def put_back(self) -> None:
+        """Release the claim without counting a delivery. Leaving the block after Ctrl-C or a cancellation does the same.
+
+        Raises:
+            bts.Error: as for any write.
+        """
+        wait(self._entered()[1].release(None))
+
+    def release_after(self, seconds: float) -> None:
+        """Release the claim, but keep the tuple hidden for at most 600 seconds, for example as a back-off.
+
+        Raises:
+            MalformedError: the delay is too long.
+            bts.Error: as for any write.
+        """
+        wait(self._entered()[1].release(seconds))
+
+    def give_up(self, reason: str) -> None:
+        """Replace the tuple by a dead letter, which makes `Space.wait_none` fail.
+
+        Raises:
+            bts.Error: as for `commit`.
+        """
+        wait(self._entered()[1].give_up(reason))
 
     def lost(self) -> None:
         """Wait until the claim is lost or released. After a commit, this waits forever.
@@ -1224,11 +1380,12 @@ class Claim:
 
     def __enter__(self) -> Claim:
         claimed, native = wait(self._acquire())
-        self._held = found(claimed), native
+        self._held = self._template.found(claimed), native
         return self
 
-    def __exit__(self, *exception: object) -> None:
-        wait(self._entered()[1].release())
+    def __exit__(self, kind: object, error: object, traceback: object) -> None:
+        is_interrupted = isinstance(error, KeyboardInterrupt)
+        (self.put_back() if is_interrupted else self.release_after(0))
 
     def _entered(self) -> _Claimed:
         if not self._held:
@@ -1324,13 +1481,9 @@ class SealingKey:
         return cast("list[str]", wait(self._native.members()))
 
 
-def _maybe(native: Any) -> Tuple | None:
-    return found(native) if native else None
-
-
-def _event(native: Any) -> Tuple:
+def _event(template: Template, native: Any) -> Tuple:
     if native[1] is None:
         raise MissedEventsError("the watch may have missed tuples: list them with rd_all, and continue to read the watch")
-    event = found(native[1])
+    event = template.found(native[1])
     event.is_taken = native[0]
     return event

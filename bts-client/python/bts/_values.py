@@ -15,7 +15,10 @@ _T = TypeVar("_T")
 Field = int | float | bool | str | bytes
 """A field of a tuple. Integers range from -2**63 to 2**64-1. Subclasses are rejected, because they would be read as the base type."""
 
-Pattern = Field | type[int] | type[float] | type[bool] | type[str] | type[bytes] | Prefix | EllipsisType
+Nested = Field | list[Any] | dict[str, Any] | None
+"""A field of a tuple, or a value that is stored as JSON text."""
+
+Pattern = Nested | type[list[Any]] | type[dict[str, Any]] | type[int] | type[float] | type[bool] | type[str] | type[bytes] | Prefix | EllipsisType
 """A field of a template: a value, a type, a `Prefix`, or ``...`` for anything. ``int`` matches the integers below 2**63."""
 
 Config = str | os.PathLike[str] | None
@@ -221,7 +224,7 @@ class WorkerInfo(NamedTuple):
 
 
 class Worked(NamedTuple):
-    """The totals of a worker: successful calls, failed attempts, and tasks that were cancelled or reassigned to other workers."""
+    """The totals of a worker: successful calls, failed attempts, and tasks or tuples that were cancelled or reassigned to other workers."""
 
     finished: int
     failed: int

@@ -21,6 +21,7 @@ from ._calls import wait, wait_async
 from ._values import Worked
 from .errors import Error
 
+_Stoppable = _native.Worker | _native.TupleWorker
 _log = logging.getLogger("bts")
 # Held while this process has a child's end of a socket. A sibling that inherited this end would hide the child's death.
 _starting = threading.Lock()
@@ -32,7 +33,7 @@ class Stopper:
 
     def __init__(self) -> None:
         self._calls = 0
-        self._workers: list[_native.Worker] = []
+        self._workers: list[_Stoppable] = []
         self._lock = threading.RLock()
 
     def stop(self) -> None:
@@ -42,7 +43,7 @@ class Stopper:
             for worker in self._workers:
                 worker.stop()
 
-    def _add(self, worker: _native.Worker) -> None:
+    def _add(self, worker: _Stoppable) -> None:
         with self._lock:
             self._workers.append(worker)
             for _ in range(self._calls):
@@ -123,7 +124,7 @@ class Supervisor:
 
     def run(self) -> Worked:
         """Return when the worker has stopped. In the main thread, SIGTERM and Ctrl-C stop the worker."""
-        with self._without_blocking(), self._stopping_on_signals():
+        with self._without_blocking(), stopping_on_signals(self._worker):
             try:
                 while self._handle(wait(self._worker.next())):
                     pass
@@ -187,30 +188,32 @@ class Supervisor:
         """The processes of an executor share the streams of their program, as those of the standard library do."""
         return _output.without_blocking() if self._children.captures else contextlib.nullcontext()
 
-    @contextlib.contextmanager
-    def _stopping_on_signals(self) -> Iterator[None]:
-        received: list[int] = []
-        process = os.getpid()
 
-        def stop(number: int, frame: object) -> None:
-            # A forked child inherits this handler until it sets its own.
-            if os.getpid() != process:
-                os._exit(128 + number)
-            self._worker.stop()
-            received.append(number)
-            if len(received) == 1:
-                _log.warning("stopping when the running tasks have finished. A second signal returns them to the queue")
+@contextlib.contextmanager
+def stopping_on_signals(worker: _Stoppable) -> Iterator[None]:
+    """In the main thread, let SIGTERM and Ctrl-C stop a worker. After Ctrl-C, raise `KeyboardInterrupt` at the end."""
+    received: list[int] = []
+    process = os.getpid()
 
-        # Some batch systems end an allocation with these signals. Handlers set by the program or by `nohup` are kept.
-        others = [signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGXCPU]
-        numbers = [signal.SIGINT, signal.SIGTERM, *(number for number in others if signal.getsignal(number) is signal.SIG_DFL)]
-        if threading.current_thread() is not threading.main_thread():
-            numbers = []
-        previous = {number: signal.signal(number, stop) for number in numbers}
-        try:
-            yield
-        finally:
-            for number, handler in previous.items():
-                signal.signal(number, signal.SIG_DFL if handler is None else handler)
-        if signal.SIGINT in received:
-            raise KeyboardInterrupt
+    def stop(number: int, frame: object) -> None:
+        # A forked child inherits this handler until it sets its own.
+        if os.getpid() != process:
+            os._exit(128 + number)
+        worker.stop()
+        received.append(number)
+        if len(received) == 1:
+            _log.warning("stopping when the running tasks have finished. A second signal returns them")
+
+    # Some batch systems end an allocation with these signals. Handlers set by the program or by `nohup` are kept.
+    others = [signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2, signal.SIGXCPU]
+    numbers = [signal.SIGINT, signal.SIGTERM, *(number for number in others if signal.getsignal(number) is signal.SIG_DFL)]
+    if threading.current_thread() is not threading.main_thread():
+        numbers = []
+    previous = {number: signal.signal(number, stop) for number in numbers}
+    try:
+        yield
+    finally:
+        for number, handler in previous.items():
+            signal.signal(number, signal.SIG_DFL if handler is None else handler)
+    if signal.SIGINT in received:
+        raise KeyboardInterrupt

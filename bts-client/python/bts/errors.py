@@ -80,6 +80,12 @@ class LeaseLostError(Error):
     """A lease or a claim is lost, for example because it was not renewed in time."""
 
 
+class DeadLetterError(Error):
+    """A worker has given up on a tuple, so the work is incomplete. The message names the tuple and the reason."""
+
+    _advice = "`Space.claims` lists all dead letters, and `Space.retry_dead_letters` runs them again."
+
+
 class ClosedError(Error):
     """The client is closed, or has not connected yet."""
 

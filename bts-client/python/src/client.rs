@@ -1,11 +1,12 @@
 //! A client with its runtime, and the mapping between client names and public keys. The client's
 //! Python methods are in space.rs.
 
-use bts_client::PublicKey;
+use bts_client::{Authored, PublicKey, Tuple};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
 use crate::call::Runtime;
+use crate::convert::{Value, fields};
 
 #[pyclass(frozen, module = "bts._native")]
 #[derive(Clone)]
@@ -14,7 +15,15 @@ pub(crate) struct Client {
     pub(crate) client: bts_client::Client,
 }
 
+/// The fields of a tuple, the name of its author, and the author's public key. An anonymous tuple
+/// has neither.
+type Found = (Vec<Value>, Option<String>, Option<String>);
+
 impl Client {
+    pub(crate) fn found(&self, Authored { author, value }: Authored<Tuple>) -> Found {
+        self.authored(fields(value), author)
+    }
+
     /// Adds the name and the public key of an author.
     pub(crate) fn authored<V>(
         &self,

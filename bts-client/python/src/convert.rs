@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bts_client::template::Pattern;
 use bts_client::tuple::{FieldType, Int};
-use bts_client::{Field, Lease, Template, Tuple};
+use bts_client::{Field, Lease, Removal, Template, Tuple};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyOverflowError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -34,6 +34,15 @@ const SECONDS_MAX: f64 = 1e9;
 
 pub(crate) fn tuple(values: Vec<Value>) -> Tuple {
     Tuple(values.into_iter().map(|value| value.0).collect())
+}
+
+pub(crate) fn fields(tuple: Tuple) -> Vec<Value> {
+    tuple.0.into_iter().map(Value).collect()
+}
+
+/// Returns how many items a call has removed, and how many it has left.
+pub(crate) fn counts(removal: Removal) -> (u64, u64) {
+    (removal.removed, removal.left)
 }
 
 pub(crate) fn template(conditions: Vec<Condition>) -> Template {

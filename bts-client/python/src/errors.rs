@@ -33,6 +33,7 @@ impl From<Error> for Failure {
             ErrorKind::Timeout => "TimeoutError",
             ErrorKind::Unreadable => "UnreadableError",
             ErrorKind::LeaseLost => "LeaseLostError",
+            ErrorKind::DeadLetter => "DeadLetterError",
             ErrorKind::Closed => "ClosedError",
             ErrorKind::Forked => "ForkedError",
             ErrorKind::TaskFailed => "TaskError",

@@ -96,6 +96,18 @@ impl Keys {
             .call(async move { Ok(Value(key.once(value.0).await?)) })
     }
 
+    fn set_if_absent(&self, name: &str, value: Value) -> Call {
+        let key = self.space.key(name);
+        self.runtime
+            .call(async move { Ok(Value(key.set_if_absent(value.0).await?)) })
+    }
+
+    fn delete_all(&self, prefix: String) -> Call {
+        let space = self.space.clone();
+        self.runtime
+            .call(async move { Ok(crate::convert::counts(space.delete_keys(&prefix).await?)) })
+    }
+
     fn delete(&self, name: &str) -> Call {
         let key = self.space.key(name);
         self.runtime.call(async move { Ok(key.delete().await?) })

@@ -18,6 +18,7 @@ mod pool;
 mod set;
 mod space;
 mod tasks;
+mod worker;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -49,6 +50,7 @@ mod _native {
         space::{SealingKey, Space, connect},
         start_diagnostics,
         tasks::{Handle, Queue, verify},
+        worker::{Delivery, TupleWorker},
     };
 }
 

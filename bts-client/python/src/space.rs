@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bts_client::Streamed;
 use bts_client::seal::Protection;
-use bts_client::{Access, Authored, Config, Event, Query, Sealed, SpaceInfo, Tuple, WatchOptions};
+use bts_client::{
+    Access, ClaimInfo, ClaimState, Config, Event, Query, Sealed, SpaceInfo, WatchOptions,
+};
 use futures_util::TryStreamExt;
 use futures_util::stream;
 use pyo3::exceptions::{PyTypeError, PyValueError};
@@ -16,13 +19,10 @@ use std::io;
 use crate::call::{Call, Runtime};
 use crate::claim::Claim;
 use crate::client::Client;
-use crate::convert::{Condition, LeaseTtl, Seconds, Ttl, Value, template, tuple};
+use crate::convert::{Condition, LeaseTtl, Seconds, Ttl, Value, counts, fields, template, tuple};
 use crate::keys::Keys;
 use crate::tasks::{self, Queue};
-
-/// The fields of a tuple, the name of its author, and the author's public key. An anonymous tuple
-/// has neither.
-type Found = (Vec<Value>, Option<String>, Option<String>);
+use crate::worker::{Settings, TupleWorker};
 
 #[pyclass(frozen, module = "bts._native")]
 pub(crate) struct Space {
@@ -144,12 +144,6 @@ impl Client {
     }
 }
 
-impl Client {
-    fn found(&self, Authored { author, value }: Authored<Tuple>) -> Found {
-        self.authored(value.0.into_iter().map(Value).collect(), author)
-    }
-}
-
 /// Adapts a binary Python file object to [`io::Read`].
 struct Reader(Py<PyAny>);
 
@@ -261,6 +255,81 @@ impl Space {
     fn wait_none(&self, conditions: Vec<Condition>) -> Call {
         let query = template(conditions);
         call!(self, |_client, space| space.wait_none(query).await?)
+    }
+
+    fn worker(
+        &self,
+        conditions: Vec<Condition>,
+        function: Py<PyAny>,
+        settings: Settings,
+    ) -> TupleWorker {
+        let (client, query) = (&self.client, template(conditions));
+        match &self.sealed {
+            Some(sealed) => TupleWorker::new(client, sealed, query, function, settings),
+            None => TupleWorker::new(client, &self.plain, query, function, settings),
+        }
+    }
+
+    /// The call returns the fields of each `ClaimInfo`.
+    fn claims(&self, conditions: Vec<Condition>) -> Call {
+        call!(self, |client, space| {
+            let row = |ClaimInfo {
+                           tuple,
+                           holder,
+                           state,
+                           ..
+                       }| {
+                let (name, seconds) = (state.name(), |time: Duration| time.as_secs_f64());
+                let (deliveries, age, due_in, reason) = match state {
+                    ClaimState::Held { age, deliveries } => (Some(deliveries), age, None, None),
+                    ClaimState::Delayed { due_in, deliveries } => {
+                        (Some(deliveries), None, Some(due_in), None)
+                    }
+                    ClaimState::Dead { reason } => (None, None, None, Some(reason)),
+                    _ => (None, None, None, None),
+                };
+                let (age, due_in) = (age.map(seconds), due_in.map(seconds));
+                (
+                    fields(tuple),
+                    name,
+                    client.name_of(holder),
+                    deliveries,
+                    age,
+                    due_in,
+                    reason,
+                )
+            };
+            let all = space.claims(template(conditions)).await?;
+            all.into_iter().map(row).collect::<Vec<_>>()
+        })
+    }
+
+    fn break_claims(&self, conditions: Vec<Condition>) -> Call {
+        let query = template(conditions);
+        call!(self, |_client, space| counts(
+            space.break_claims(query).await?
+        ))
+    }
+
+    fn retry_dead_letters(&self, conditions: Vec<Condition>) -> Call {
+        let query = template(conditions);
+        call!(self, |_client, space| counts(
+            space.retry_dead_letters(query).await?
+        ))
+    }
+
+    fn discard_dead_letters(&self, conditions: Vec<Condition>) -> Call {
+        let query = template(conditions);
+        call!(self, |_client, space| counts(
+            space.discard_dead_letters(query).await?
+        ))
+    }
+
+    fn remove_all(&self, conditions: Vec<Condition>) -> Call {
+        let query = template(conditions);
+        call!(self, |_client, space| counts(
+            space.remove_all(query).await?
+        ))
     }
 
     fn take_up_to(&self, limit: usize, conditions: Vec<Condition>) -> Call {

@@ -49,7 +49,7 @@ def test_swap_leaves_the_tuple_if_the_function_fails(space):
     space.out("a")
     with pytest.raises(ZeroDivisionError):
         space.swap(("a",), lambda t: (1 / 0,))
-    for wrong in ([None], "text"):
+    for wrong in ([object()], "text"):
         with pytest.raises(TypeError):
             space.swap(("a",), lambda t: wrong)
     assert space.swapp(("a",), lambda t: ("b", space.count("a"))) == ("a",)
@@ -113,9 +113,9 @@ def test_access_lists_expiry_and_sealing(client, config, name):
 
 def test_errors_say_what_to_do(client, config, space, name, tmp_path):
     with pytest.raises(TypeError, match="json.dumps"):
-        space.out({"a": 1})
+        space.out({1})
     with pytest.raises(TypeError, match=r"\.\.\. for anything"):
-        space.rdp(None)
+        space.rdp(set)
     with pytest.raises(OverflowError):
         space.out(2**64)
     with pytest.raises(bts.MalformedError):

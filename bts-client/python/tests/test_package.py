@@ -49,7 +49,7 @@ def test_public_coroutines_say_what_they_raise():
 
 def test_programs_of_the_guide_run(script):
     programs = re.findall(r"```python\n(.*?)```\n\nprints `(.*?)`", (ROOT / "docs/guide/python.md").read_text(), re.DOTALL)
-    assert len(programs) == 7
+    assert len(programs) == 8
     for program, printed in programs:
         assert script(program).communicate()[0] == printed + "\n"
 

@@ -117,6 +117,24 @@ def test_tuples(server):
     assert server.ok(f"{space}/count", template=["b", None]) == {"count": 1}
 
 
+def test_claims_of_tuples(server):
+    space, job = "spaces/serve-claims", {"template": ["job", None]}
+    assert server.error(f"{space}/claim", **job, timeout=0.1) == (504, "timeout")
+    server.ok(f"{space}/out", tuple=["job", 1])
+    for how, body, deliveries in [("put-back", {}, 1), ("release", {"delay": 0.1}, 1), ("renew", {}, 2)]:
+        claim = server.ok(f"{space}/claim", **job)
+        assert (claim["tuple"], claim["deliveries"]) == (["job", 1], deliveries)
+        server.end(claim, how, **body)
+    assert server.error(f"claims/{claim['claim']}/deliver", result=1) == (400, "invalid")
+    assert server.error(f"claims/{claim['claim']}/commit", tuples=[[1]] * 257) == (400, "invalid")
+    server.end(claim, "commit", tuples=[["job", 2], ["done", 1]])
+    assert server.error(f"claims/{claim['claim']}/commit", tuples=[]) == (410, "claim_lost")
+    server.ok(f"{space}/claim", **job, lease=0.1)
+    server.end(server.ok(f"{space}/claim", **job), "give-up", reason="why")
+    assert server.error(f"{space}/wait-none", **job) == (424, "dead_letter")
+    assert server.ok(f"{space}/wait-none", template=["job", 1]) == {}
+
+
 def as_json(field):
     if isinstance(field, bytes):
         return {"bytes": field.hex()}
@@ -430,7 +448,7 @@ def test_answers_match_the_openapi_file(server):
             def check(case):
                 if "space" in case.path_parameters:
                     case.path_parameters["space"] = "serve-generated"
-                if case.path.endswith(("/rd", "/in", "/swap", "/claim", "/wait", "/map")):
+                if case.path.endswith(("/rd", "/in", "/swap", "/claim", "/wait-none", "/wait", "/map")):
                     if not isinstance(case.body, dict) and is_valid:
                         case.body, case.media_type = {}, "application/json"
                     hypothesis.assume(isinstance(case.body, dict))
