@@ -8,7 +8,9 @@ mod error;
 mod load;
 mod measure;
 mod options;
+mod problems;
 mod report;
+mod searches;
 mod sweep;
 mod tuples;
 pub mod usage;
@@ -92,6 +94,9 @@ async fn measure_all(
 ) -> Result<serde_json::Value, BenchError> {
     if options.sweep {
         return sweep::run(&environment.worker().await?.space, print).await;
+    }
+    if options.workers {
+        return searches::run(environment, print).await;
     }
     let mut report = Report::new(options, environment.size());
     let mut all = Vec::new();

@@ -22,6 +22,10 @@ pub struct Bench {
     /// client, and with tuples of 64 bytes and 30 KB. Takes a few minutes
     #[arg(long, conflicts_with_all = ["workloads", "all", "clients", "seconds", "size", "live", "backlog"])]
     pub(crate) sweep: bool,
+    /// Instead of workloads, compare single claims with the worker loop, with lazy task creation and
+    /// with plain threads. Takes two minutes
+    #[arg(long, conflicts_with_all = ["workloads", "all", "sweep", "clients", "seconds", "size", "live", "backlog", "cluster"])]
+    pub(crate) workers: bool,
     /// Loads to measure, as numbers of clients; 32x8 means 32 clients with 8 concurrent operations
     /// each
     #[arg(
