@@ -2,7 +2,7 @@
 
 use std::{env, error::Error, time::Duration};
 
-use bts_client::{Client, Config, Space, template, to_tuple};
+use bts_client::{Client, Config, Space, template};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -32,35 +32,25 @@ async fn start(space: &Space, size: usize) -> Result<()> {
     Ok(())
 }
 
-/// Replaces each board by its successors or by its number of solutions, until the process ends.
+/// Replaces each board by its successors, or by a solution, until the process ends.
 async fn work(space: &Space) -> Result<()> {
     let boards = template!["board", ?u64, ?String].of::<Board>();
-    loop {
-        let claim = space.claim(&boards).await?;
-        let (_, size, queens) = claim.tuple().clone();
-        let mut new = Vec::new();
-        if queens.len() < size.min(2) {
-            for next in successors(size, &queens) {
-                new.push(to_tuple(&("board", size, next))?);
-            }
-        } else {
-            tokio::time::sleep(Duration::from_millis(300)).await; // stands for a larger board
-            new.push(to_tuple(&("solutions", size, solutions(size, &queens)))?);
-        }
-        match claim.commit(new).await {
-            // If the claim is lost, another worker has the board.
-            Ok(()) | Err(bts_client::Error::LeaseLost) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
+    let worker = space.worker(boards).expand_for(Duration::from_secs(1));
+    let expand = |(_, size, queens): Board| {
+        let is_last_row = queens.len() + 1 == size;
+        let tag = if is_last_row { "solution" } else { "board" };
+        let new = successors(size, &queens).map(|next| (tag, size, next));
+        new.collect::<Vec<_>>()
+    };
+    worker.run_blocking(expand).await?;
+    Ok(())
 }
 
 /// Waits for the end of the search, and prints the total.
 async fn sum(space: &Space, size: usize) -> Result<()> {
     space.wait_none(template!["board", size, _]).await?;
-    let counts = space.rd_all(template!["solutions", size, ?u64]).await?;
-    let total: u64 = counts.iter().map(|(_, _, count)| count).sum();
-    println!("{total} solutions, from {} boards", counts.len());
+    let solutions = space.count(template!["solution", size, _]).await?;
+    println!("{solutions} solutions");
     Ok(())
 }
 
@@ -72,12 +62,4 @@ fn successors(size: usize, queens: &[usize]) -> impl Iterator<Item = Vec<usize>>
     };
     let with_queen = move |column| [queens, &[column]].concat();
     (0..size).filter(is_safe).map(with_queen)
-}
-
-fn solutions(size: usize, queens: &[usize]) -> u64 {
-    if queens.len() == size {
-        return 1;
-    }
-    let boards = successors(size, queens);
-    boards.map(|next| solutions(size, &next)).sum()
 }

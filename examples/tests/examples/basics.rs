@@ -1,10 +1,11 @@
-//! Tests of the list of examples, and of `hello`, `lock`, `factors`, `interpreter`, `rebuild` and
-//! `render`.
+//! Tests of the list of examples, and of `hello`, `lock`, `factors`, `interpreter`, `queens`,
+//! `rebuild` and `render`.
 
 use std::fs::File;
 use std::io::BufReader;
 use std::process::Command;
 
+use bts_client::{Client, Config, Error, template};
 use bts_cluster::Cluster;
 use bts_examples::picture::{HEIGHT, Tile, WIDTH};
 
@@ -67,6 +68,26 @@ fn factors_works_as_a_worker_and_as_a_submitter() {
     }
     succeed(Command::new("kill").args(["-INT", &worker.0.id().to_string()]));
     assert!(worker.0.wait().expect("it is ours").success());
+}
+
+/// The first worker is killed while its commit appears.
+#[tokio::test]
+async fn queens_is_exact_although_a_replica_lies_and_a_worker_dies() -> Result<(), Error> {
+    let cluster = RealCluster::start(4, 1);
+    let queens = |arguments: &[&str]| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_queens"));
+        command.args(arguments).env("BTS_CONFIG", cluster.config());
+        command
+    };
+    let client = Client::start(Config::load(cluster.config())?)?;
+    let space = client.space("default")?.without_timeout();
+    space.out(("board", 9, Vec::<usize>::new())).await?;
+    let first = Process::start(&mut queens(&["work"]));
+    space.rd(template!["solution", _, _]).await?;
+    drop(first);
+    let _second = Process::start(&mut queens(&["work"]));
+    assert_eq!(succeed(&mut queens(&["sum", "9"])), "352 solutions\n");
+    Ok(())
 }
 
 #[test]
