@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Literal, NamedTuple
 
 from . import _native
-from ._child import Declined, GiveUp, RetryAfter, traceback_of
+from ._child import Declined, GiveUp, RetryAfter, _storable, traceback_of
 from ._values import Field, Nested, Pattern, Tuple, found, items
 
 Handler = Callable[[Tuple], Any]
@@ -81,21 +81,34 @@ def handler(function: Handler, template: Template, loop: asyncio.AbstractEventLo
             if type(new) is not list and inspect.isawaitable(new):
                 running = _until_stopped(new, delivery)
                 new = asyncio.run_coroutine_threadsafe(running, loop).result() if loop else asyncio.run(running)
+                if isinstance(new, SystemExit):
+                    raise new
+            if type(new) is tuple and new and not isinstance(new[0], (list, tuple)):
+                raise TypeError(f"the function must return a list of tuples, not one tuple: write [{new!r:.100}]")
             return [] if new is None else [fields(it) for it in items(new, is_ordered=False)]
         except Declined as declined:
-            return "declined", str(declined), None
+            return "declined", _storable(str(declined)), None
+        except GiveUp as error:
+            return "gave up", _storable(str(error)), None
         except (asyncio.CancelledError, concurrent.futures.CancelledError):
             return "failed", "cancelled", None
         except BaseException as error:
             text = traceback_of(error)
             _log.warning("the function of a worker failed:\n%s", text)
-            return "gave up" if isinstance(error, GiveUp) else "failed", text, error.seconds if isinstance(error, RetryAfter) else None
+            return "failed", text, error.seconds if isinstance(error, RetryAfter) else None
 
     return handle
 
 
 async def _until_stopped(awaitable: Awaitable[Any], delivery: _native.Delivery) -> Any:
-    task = asyncio.ensure_future(awaitable)
+    async def without_exit() -> Any:
+        # asyncio would end the whole event loop, and the tuple would return without a failure.
+        try:
+            return await awaitable
+        except SystemExit as error:
+            return error
+
+    task = asyncio.ensure_future(without_exit())
     while not task.done() and not delivery.is_stopped():
         await asyncio.wait([task], timeout=_STOP_INTERVAL)
     task.cancel()

@@ -319,8 +319,9 @@ class Space:
         `GiveUp`, `RetryAfter` and `Declined`. If a call is stopped, a coroutine is cancelled, but a synchronous function keeps its
         slot until it returns.
 
-        Coroutines run in the current event loop. Cancelling the call puts the running tuples back.  # asyncio only
-        The worker handles no signals.  # blocking: In the main thread, SIGTERM and Ctrl-C act like `Stopper.stop`. After Ctrl-C, the call raises `KeyboardInterrupt`.
+        With asyncio, coroutines run in the current event loop, cancelling the call puts the running tuples back, and the
+        worker handles no signals. A blocking call in the main thread treats SIGTERM and Ctrl-C like `Stopper.stop`, and raises
+        `KeyboardInterrupt` after Ctrl-C.
 
         Raises:
             ValueError: a setting is out of range.
@@ -955,8 +956,9 @@ class Queue:
         An exception fails the attempt; see also `GiveUp`, `RetryAfter` and `Declined`. If a task is stopped, a coroutine is
         cancelled, but a synchronous function keeps its slot until it returns.
 
-        Coroutines run in the current event loop. Cancelling the call returns the running tasks to the queue.  # asyncio only
-        The worker handles no signals.  # blocking: In the main thread, SIGTERM and Ctrl-C act like `Stopper.stop`. After Ctrl-C, the call raises `KeyboardInterrupt`.
+        With asyncio, coroutines run in the current event loop, cancelling the call returns the running tasks to the queue, and the
+        worker handles no signals. A blocking call in the main thread treats SIGTERM and Ctrl-C like `Stopper.stop`, and raises
+        `KeyboardInterrupt` after Ctrl-C.
 
         Raises:
             ValueError: a setting is out of range.

@@ -127,7 +127,7 @@ def test_failures_become_dead_letters(space):
     with pytest.raises(bts.DeadLetterError):
         space.work(("job", int), handle, attempts=2, backoff=0, until_empty=True)
     reasons = {it.tuple[1]: it.reason for it in space.claims("job", int)}
-    assert "ZeroDivisionError" in reasons[0] and "hopeless" in reasons[1] and "list or tuple" in reasons[2]
+    assert "ZeroDivisionError" in reasons[0] and reasons[1] == "hopeless" and "list of tuples" in reasons[2]
     assert space.discard_dead_letters("job", 1) == (1, 0)
     assert space.retry_dead_letters("job", int) == (2, 0)
     assert space.work(("job", int), lambda job: None, until_empty=True).finished == 2
@@ -153,6 +153,20 @@ def test_cancelled_worker_cancels_its_coroutine(config, name):
             await cancelled.wait()
             async with space.claim("job") as claim:
                 assert claim.deliveries == 1
+
+    asyncio.run(main())
+
+
+def test_exit_in_a_coroutine_is_a_failure(config, name):
+    async def leave(job):
+        raise SystemExit(3)
+
+    async def main():
+        async with bts.aio.connect(config) as client:
+            space = client.space(name)
+            await space.out("job")
+            with pytest.raises(bts.DeadLetterError, match="SystemExit: 3"):
+                await space.work(["job"], leave, attempts=1, until_empty=True)
 
     asyncio.run(main())
 

@@ -490,7 +490,9 @@ impl Entries {
         let arity = template.arity();
         let reads =
             stream::iter(changed).map(|id| async move { self.find_entry(&id, arity).await });
-        let current: Vec<_> = reads.buffered(READS_AT_ONCE).try_collect().await?;
+        let reads = reads.buffered(READS_AT_ONCE);
+        let reads = reads.inspect_ok(calls::progress_every(READS_AT_ONCE));
+        let current: Vec<_> = reads.try_collect().await?;
         let belongs_here = |version: &FoundVersion| is_in_part(version, &template, after, end);
         found.extend(current.into_iter().flatten().filter(belongs_here));
         if found.len() > confirmed {

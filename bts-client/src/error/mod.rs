@@ -202,7 +202,7 @@ pub enum Error {
     /// A [`Lease`](crate::Lease) or a [`Claim`](crate::Claim) was not renewed in time, or a process
     /// with the same client key replaced it. Another client may now be the holder.
     #[error(
-        "the lease is lost: it was not renewed in time, or a process with the same client key replaced it"
+        "the lease is lost: it was not renewed in time, a process with the same client key replaced it, or a client broke the claim"
     )]
     LeaseLost,
     /// A [`Worker`](crate::Worker) has given up on this tuple, so the work that

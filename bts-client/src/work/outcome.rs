@@ -12,7 +12,8 @@ pub enum Outcome<R> {
     /// The attempt failed with this error. If the task has attempts left, it is retried after its
     /// back-off.
     Failed(String),
-    /// Like `Failed`, but the next attempt is due after this time instead of the back-off.
+    /// Like `Failed`, but the next attempt is due after this time instead of the back-off. For a
+    /// tuple, the time is at most ten minutes.
     RetryAfter(Duration, String),
     /// The task fails permanently with this error, without a retry. A tuple becomes a dead letter.
     GiveUp(String),

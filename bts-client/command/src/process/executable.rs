@@ -27,11 +27,6 @@ pub(crate) fn find(name: &Path) -> Result<PathBuf, String> {
         None if name.to_string_lossy().contains(' ') => {
             format!("there is no program {name:?}: write its arguments as separate words")
         }
-        None if name.starts_with(".") => {
-            format!(
-                "there is no program {name:?} here: to run a program that the tasks upload, use `sh -c './NAME \"$1\"' sh {{}}`"
-            )
-        }
         None => format!("there is no program {name:?}"),
     })
 }

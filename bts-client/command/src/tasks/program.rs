@@ -96,6 +96,11 @@ impl Program {
             .await?;
         let path = match find(name.as_ref()) {
             Err(_) if wrapper.is_some() => name.clone().into(),
+            Err(why) if Path::new(name).starts_with(".") && !Path::new(name).exists() => {
+                let advice =
+                    r#"to run a program that the tasks upload, use `sh -c './NAME "$1"' sh {}`"#;
+                return Err(Failure::new(Exit::Usage, format!("{why} here: {advice}")));
+            }
             found => found.map_err(|why| Failure::new(Exit::Usage, why))?,
         };
         Ok(Self {

@@ -69,7 +69,7 @@ pub(crate) enum TupleCommand {
     /// Any other exit code fails the attempt. After the last attempt, the tuple becomes a dead
     /// letter, which `bts claims ls` shows. Three exit codes are special, as for `tasks work`. 65
     /// makes a dead letter at once. 69 leaves the tuple to other workers, without using an attempt.
-    /// 75 retries it after the number of seconds in the last line of stdout.
+    /// 75 retries it after the number of seconds in the last line of stdout, but at most 600.
     ///
     /// The program gets the delivery count in BTS_DELIVERIES, and the number of its slot in
     /// BTS_SLOT. BTS_CONFIG and BTS_SPACE name the worker's settings and space.
@@ -81,7 +81,7 @@ pub(crate) enum TupleCommand {
     /// Run a program on one matching tuple, and replace the tuple with the program's output
     ///
     /// The command waits for a match, runs the program as `bts work` does, and returns its exit
-    /// code. If the program fails or bts dies, the tuple becomes visible again. After Ctrl-C or
+    /// code. After an ordinary failure, or if bts dies, the tuple is visible again. After Ctrl-C or
     /// SIGTERM, bts stops the program, commits nothing, and puts the tuple back.
     Claim(ClaimOptions),
     /// List and break claims, and retry or discard dead letters

@@ -3,6 +3,7 @@
 use bts_client::text::json::tuple_values;
 use bts_client::text::show_tuple;
 use bts_client::{ClaimInfo, ClaimState, Client, Mode, Space, Template};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
 use crate::authors;
@@ -14,6 +15,7 @@ use crate::value::without_middle;
 
 /// Maximum length of a tuple in the table, in characters.
 const TUPLE_WIDTH: usize = 100;
+const LISTINGS_AT_ONCE: usize = 8;
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum ClaimsCommand {
@@ -22,7 +24,11 @@ pub(crate) enum ClaimsCommand {
     /// A tuple is `held` while a worker runs it, `delayed` until its next attempt, and `committing`
     /// while its new tuples appear. A `dead` tuple has failed permanently. --json also prints the
     /// whole reason.
-    Ls(Matching),
+    Ls {
+        /// The template of the workers [default: all tuples of the space]
+        #[arg(value_parser = crate::syntax::template)]
+        template: Option<Template>,
+    },
     /// Make the matching claimed and delayed tuples visible at once, and print their number
     ///
     /// The holders can then no longer commit. As after a crash, the deliveries count.
@@ -49,7 +55,15 @@ impl ClaimsCommand {
     ) -> Result<Exit, Failure> {
         let forbidden = "this client may not take them, or cannot decode them";
         match self {
-            Self::Ls(it) => list(client, space.claims(&it.template).await?, output),
+            Self::Ls { template } => {
+                let templates = stream::iter(space.templates_for(template.as_ref()));
+                let listings = templates.map(|template| space.claims(template));
+                list(
+                    client,
+                    listings.buffered(LISTINGS_AT_ONCE).try_concat().await?,
+                    output,
+                )
+            }
             Self::Break(it) => {
                 let why = format!("their commits are decided, or {forbidden}");
                 output.removal(space.break_claims(&it.template).await?, &why)

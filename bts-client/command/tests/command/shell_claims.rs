@@ -91,7 +91,7 @@ fn dead_letters_and_claims_are_shown_and_cleared() {
         (
             r#"bts out '("job", 0)' '("job", 9)' '("job", 65)'
             bts work '("job", int)' --field 1 --backoff 0 --until-empty -- sh -c 'echo $1 >> ran; echo why >&2; exit $1' sh {}
-            echo $? $(sort ran); bts claims ls '("job", _)'; bts wait-none '("job", _)'"#,
+            echo $? $(sort ran); bts claims ls; bts wait-none '("job", _)'"#,
             1,
             "1 0 65 9 9 9\n\
              TUPLE        STATE  CLIENT  AGE  DELIVERIES  NOTE\n\

@@ -96,6 +96,7 @@ impl<M: Mode> Space<M> {
             let mut all = Vec::new();
             let mut hidden = pin!(self.hidden(&template)?);
             while let Some(found) = hidden.try_next().await? {
+                calls::note_progress();
                 let decoded = match self.decode_or_skip(found.clone(), &template).await {
                     Err(Error::BadValue { .. }) => continue,
                     decoded => decoded?,
@@ -108,6 +109,7 @@ impl<M: Mode> Space<M> {
             }
             let mut letters = pin!(self.dead_letters(template.clone(), Scope::Pending));
             while let Some(letter) = letters.try_next().await? {
+                calls::note_progress();
                 let (found, reason) = (letter.found, letter.reason);
                 all.push(ClaimInfo {
                     tuple: found.tuple,
@@ -150,14 +152,7 @@ impl<M: Mode> Space<M> {
     /// tuples of decided commits.
     #[doc(hidden)]
     pub fn dump(&self, template: Option<Template>) -> ResultStream<Tuple> {
-        // A template matches tuples of one length only. Sealed tuples cannot have all lengths.
-        let all = (0..=FIELDS_MAX).map(|length| Template::new(vec![Pattern::Any; length]));
-        let is_valid =
-            |any: &Template| self.encode_template(any).is_ok_and(|it| it.check().is_ok());
-        let listed = match &template {
-            Some(template) => vec![template.clone()],
-            None => all.filter(is_valid).collect(),
-        };
+        let listed = self.templates_for(template.as_ref());
         let (lister, decoder, mut seen) = (self.clone(), self.clone(), HashSet::new());
         let found = stream::iter(listed)
             .flat_map_unordered(LISTINGS_AT_ONCE, move |listed| lister.surviving(&listed))
@@ -170,6 +165,16 @@ impl<M: Mode> Space<M> {
                 Ok(tuple.filter(|tuple| template.is_none_or(|template| template.matches(tuple))))
             }
         }))
+    }
+
+    /// Returns this template, or else templates that together match all tuples. A template matches
+    /// one length only, and sealed tuples cannot have all lengths.
+    #[doc(hidden)]
+    pub fn templates_for(&self, template: Option<&Template>) -> Vec<Template> {
+        let all = (0..=FIELDS_MAX).map(|length| Template::new(vec![Pattern::Any; length]));
+        let is_valid =
+            |any: &Template| self.encode_template(any).is_ok_and(|it| it.check().is_ok());
+        template.map_or_else(|| all.filter(is_valid).collect(), |one| vec![one.clone()])
     }
 
     /// Lists the matches, with the staged tuples of each commit record in place of this record.

@@ -114,6 +114,12 @@ impl<M: Mode> Ending<'_, M> {
         self.warn(&format!("failed in attempt {attempt}"), error);
         let first_ms = self.settings.backoff.map(millis);
         let backoff = || Duration::from_millis(backoff_ms(first_ms, attempt - 1, host::random()));
+        if delay > Some(Lease::TTL_MAX) {
+            self.warn(
+                "returns early",
+                "a tuple can be delayed by at most ten minutes",
+            );
+        }
         let delay = delay.unwrap_or_else(backoff).min(Lease::TTL_MAX);
         self.release(Count::Delivery, delay.saturating_sub(waited))
             .await?;
