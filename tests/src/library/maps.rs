@@ -1,22 +1,51 @@
 //! Submitters that map inputs.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::future::ready;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::{Batching, JobPlan, Map, Part, Resume};
+use bts_client::tasks::{Attempt, Batching, JobPlan, Map, Part, Resume};
 use tokio::time::sleep;
 
 use super::lab::{Faults, Lab, Program, Queue};
 use super::ledger::{Behavior, Cancellation, Input, Submission};
 use super::plan::Length;
 use super::pushes::draw_behavior;
+use super::tree::{Checked, ensure};
 
 /// How long the tasks of a map that may crash stay without it. No process is silent for so long.
 pub(super) const LEASE_TTL: Duration = Duration::from_secs(600);
 
 const JOB: &str = "night";
+
+/// Checks that a map puts short inputs into few tasks. Batches follow the measured times, so only a
+/// simulated clock makes their number certain.
+pub(super) async fn count_batches(program: &Program) -> Result<Checked, Error> {
+    let tasks = program.space.tasks::<u64, bool>("batches");
+    // The attempts of one task are stopped together, when it ends.
+    let previous = Mutex::new(None::<Attempt>);
+    let begins_task = move |_, attempt| {
+        let previous = previous.lock().expect("no panic").replace(attempt);
+        ready(previous.is_none_or(|previous| previous.is_stopped()))
+    };
+    let counting = async {
+        let (mut map, mut batches) = (tasks.map(0..1000).await?, 0);
+        while let Some(begins) = map.next().await {
+            batches += u32::from(begins?);
+        }
+        Ok::<_, Error>(batches)
+    };
+    let batches = tokio::select! {
+        batches = counting => batches?,
+        worked = tasks.worker().slots(1).run(begins_task) => return Ok(Err(format!("{worked:?}"))),
+    };
+    program.lab.ledger().mark("batches counted");
+    Ok(ensure(batches < 300, || {
+        format!("a map batches short inputs: {batches} tasks")
+    }))
+}
 
 /// Maps inputs, and checks the results.
 pub(super) async fn map(lab: Arc<Lab>) {

@@ -67,10 +67,12 @@ fn library_claims_count_each_node_once() {
     }
 }
 
-/// a claim takes 2 round trips, a commit of at most one tuple 1, and one of several 4.
+/// a claim takes 2 round trips, a commit of at most one tuple 1, and one of several 4. A
+/// map of 1,000 short inputs needs fewer than 300 tasks.
 #[test]
 fn library_claims_take_few_round_trips() {
     let report = library::run_round_trips();
     assert_eq!(report.violation, None);
     assert!(report.coverage.contains("round trips counted"));
+    assert!(report.coverage.contains("batches counted"));
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 
-use bts_client::tasks::{Attempt, Batching, FailureReason, Outcome, Push};
+use bts_client::tasks::{Batching, FailureReason, Outcome, Push};
 
 use bts_client::{Error, ErrorKind};
 
@@ -69,26 +69,6 @@ async fn map_gives_each_input_its_own_id_and_outcome() {
     assert_eq!(runs.iter().collect::<BTreeSet<_>>().len(), 3000);
     let ids: BTreeSet<_> = runs.iter().map(|(_, id)| id).collect();
     assert_eq!(ids.len(), 3000);
-}
-
-#[tokio::test]
-async fn map_puts_short_inputs_into_few_tasks() -> Tested {
-    let (_cluster, [space, _]) = own_cluster().await.expect("a cluster");
-    let tasks = space.tasks::<u64, bool>("q");
-    // The attempts of one task are stopped together, when it ends.
-    let previous = Mutex::new(None::<Attempt>);
-    let begins_task = move |_, attempt| {
-        let previous = previous.lock().expect("no panic").replace(attempt);
-        std::future::ready(previous.is_none_or(|previous| previous.is_stopped()))
-    };
-    tokio::spawn(tasks.worker().slots(1).run(begins_task));
-    let mut map = tasks.map(0..1000).await?;
-    let mut batches = 0;
-    while let Some(outcome) = map.next_outcome().await? {
-        batches += u32::from(outcome.expect("a result"));
-    }
-    assert!(batches < 300, "{batches}");
-    Ok(())
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::failed;
 use crate::library::lab::Program;
+use crate::library::maps::count_batches;
 use crate::library::network::Order;
 use crate::library::pause_faults::PausePlan;
 use crate::library::tree::{Checked, ensure};
@@ -20,8 +21,9 @@ pub(super) async fn outlast_pause(program: Program) {
 }
 
 pub(super) async fn count_round_trips(program: Program) {
-    let checked = measure(&program).await;
-    program.lab.check(checked.map_err(failed).flatten());
+    for checked in [measure(&program).await, count_batches(&program).await] {
+        program.lab.check(checked.map_err(failed).flatten());
+    }
 }
 
 async fn hold_through_pause(program: &Program) -> Result<Checked, Error> {

@@ -16,6 +16,9 @@ use crate::library::lab::{Faults, Lab, Program};
 /// All background work ends within this time.
 const SETTLING: Duration = Duration::from_secs(8);
 const TRIAL_MAX: Duration = Duration::from_secs(400);
+/// The period of a busy timer, and how many periods a claim of a visible tuple may take.
+const TURN: Duration = Duration::from_millis(5);
+const TURNS_MAX: u32 = 2000;
 const JOBS: u64 = 4;
 /// The job that fails or crashes.
 const BAD: u64 = 2;
@@ -63,8 +66,13 @@ async fn write_jobs<M: Mode>(space: &Space<M>) -> Result<(), Error> {
 /// Removes all jobs, in a loop around `select!` with a busy timer.
 async fn check_undelivered<M: Mode>(space: &Space<M>, count: u64, promise: &str) -> Checked {
     for _ in 0..count {
+        space.rd(jobs()).await?;
+        let mut turns = 0..TURNS_MAX;
         let claim = loop {
-            if let Ok(claim) = timeout(Duration::from_millis(1), space.claim(jobs())).await {
+            turns
+                .next()
+                .ok_or("the next call continues a dropped claim")?;
+            if let Ok(claim) = timeout(TURN, space.claim(jobs())).await {
                 break claim?;
             }
         };
