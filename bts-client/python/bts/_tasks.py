@@ -5,7 +5,7 @@ import copy
 import functools
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, Literal, ParamSpec, TypeVar, overload
 
 from . import _blocking, _functions, aio
 from ._registry import Registry
@@ -48,7 +48,7 @@ class Tasks:
         keep_results: float | None = None,
         cores: int | None = None,
         memory: int | None = None,
-        workers: Iterable[str] | None = None,
+        workers: Iterable[str] | Literal["any"] | None = None,
         trust: Iterable[str] | None = None,
         attesters: Iterable[str] | None = None,
         agree: int | None = None,
@@ -57,8 +57,8 @@ class Tasks:
     ) -> None:
         self.name, self.space = name, space
         self._settings: dict[str, Any] = {"attempts": attempts, "backoff": backoff, "time_limit": time_limit, "keep_results": keep_results}
-        for setting, names in ("workers", workers), ("trust", trust):
-            self._settings[setting] = None if names is None else items(names, is_ordered=False)
+        self._settings["workers"] = workers if workers is None or workers == "any" else items(workers, is_ordered=False)
+        self._settings["trust"] = None if trust is None else items(trust, is_ordered=False)
         self._settings |= _check(attesters, agree, deadline) | _given(command=command, cores=cores, memory=memory)
         self._options: dict[str, Any] = {}
         self._registry = Registry()
@@ -231,7 +231,8 @@ class Tasks:
             raise ValueError("max_tasks_per_child needs child processes: remove processes=0")
         runner = _functions.Runner(self._registry.find)
         children = Threads(runner) if processes == 0 else Processes(runner, mp_context)
-        names = [name for setting in ("workers", "trust", "attesters") for name in self._settings.get(setting) or ()]
+        lists = [self._settings.get(setting) for setting in ("workers", "trust", "attesters")]
+        names = [name for listed in lists if isinstance(listed, list) for name in listed]
         with worker_client(config, names, stopper) as client:
             slots = 1 if processes == 0 else processes
             worker = self.queue(client)._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, max_tasks_per_child, memory=memory)

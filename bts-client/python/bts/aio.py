@@ -458,7 +458,7 @@ class Space:
         keep_results: float | None = None,
         cores: int | None = None,
         memory: int | None = None,
-        workers: Iterable[str] | None = None,
+        workers: Iterable[str] | Literal["any"] | None = None,
         trust: Iterable[str] | None = None,
         attesters: Iterable[str] | None = None,
         agree: int | None = None,
@@ -483,8 +483,9 @@ class Space:
         cores: how many slots of its worker each task occupies. The default is 1.
         memory: the bytes of memory that each task requires. Workers use this for scheduling, but do not enforce it. The default is 0.
         workers: the only clients besides this one that may run, cancel or remove new tasks. Every reader verifies their signatures.
-            The default is all clients of the space.
+            The default, and ``"any"``, is all clients of the space.
         trust: the only submitters besides this client whose tasks `Queue.work` runs. `Queue.results` lists their tasks too.
+            This list does not protect results, so a push then also needs `workers` or `attesters`.
         attesters: push checked tasks: each of these clients runs each task, and signs its result. Only this client can read the results.
         agree: how many of the `attesters` must return identical results. The default and the minimum is a majority.
         deadline: the seconds after which a checked task without agreement fails as disputed. The default is a week.
@@ -511,6 +512,8 @@ class Space:
         at_least(0, memory=memory)
         at_least(0.001, time_limit=time_limit, deadline=deadline)
         native = self._native.queue(name, attempts, backoff, time_limit, keep_results)
+        if workers == "any":
+            native, workers = native.allow_any_worker(), None
         native = native.with_clients(*(None if names is None else items(names, is_ordered=False) for names in (workers, trust)))
         if attesters is not None or agree or deadline:
             native = native.checked(items(attesters or [], is_ordered=False), agree, deadline)

@@ -152,6 +152,13 @@ impl Queue {
         Ok(queue)
     }
 
+    fn allow_any_worker(&self) -> Self {
+        Self {
+            tasks: self.tasks.clone().allow_any_worker(),
+            ..self.clone()
+        }
+    }
+
     fn with_needs(&self, cores: Option<usize>, memory: Option<u64>) -> Self {
         let mut queue = self.clone();
         if let Some(cores) = cores {

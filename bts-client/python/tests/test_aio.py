@@ -121,7 +121,7 @@ def test_authors_leaders_and_lost_leases(config, name):
 
 
 def test_tasks_know_their_job_and_report_progress(config, name):
-    tasks = bts.Tasks("q", space=name, backoff=0, trust=[])
+    tasks = bts.Tasks("q", space=name, backoff=0, trust=[], workers="any")
 
     async def main():
         seen, stopped = asyncio.Event(), []

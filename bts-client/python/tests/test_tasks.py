@@ -35,8 +35,21 @@ def tasks(name):
     return tasks
 
 
+def test_trust_alone_accepts_no_result(client, space, name):
+    with pytest.raises(bts.MalformedError, match="`workers`"):
+        space.queue("q", trust=["worker-1"]).push("2+2")
+    tasks = bts.Tasks("q", space=name, trust=["worker-1"])
+    with pytest.raises(bts.MalformedError, match="`workers`"):
+        tasks.push(client, tasks.register(abs), -1)
+    with pytest.raises(TypeError, match="expected a list"):
+        space.queue("q", workers="worker-1")
+    assert space.queues() == []
+    assert space.queue("q", trust=[], workers=["worker-1"]).push("2+2").info().workers
+    assert space.queue("q", trust=[], workers="any").push("2+2").info().workers is None
+
+
 def test_handle_belongs_to_its_push(space):
-    queue = space.queue("q", trust=[])
+    queue = space.queue("q", trust=[], workers="any")
     queue.push("old", id="a")
     queue.work(str.upper, until_empty=True)
     template = "task", *[...] * 15

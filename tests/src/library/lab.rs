@@ -322,7 +322,7 @@ impl Program {
             queue = queue.with_workers(honest.clone());
         }
         if self.lab.plan.is_trusting {
-            queue.trust(honest)
+            queue.trust(honest).allow_any_worker()
         } else {
             queue
         }

@@ -40,6 +40,8 @@ pub struct Tasks<T, R> {
     pub(crate) check: Option<Check>,
     /// Whether readers see only the checked tasks of this client.
     pub(crate) is_only_checked: bool,
+    /// Whether a handle with a list of submitters may push tasks without a list of workers.
+    allows_any_worker: bool,
     /// The hash of the command that this handle's workers run, and that `map` expects.
     pub(crate) command: Option<u64>,
     pub(crate) program: Option<PathBuf>,
@@ -56,6 +58,7 @@ impl Space {
             heartbeat: None,
             check: None,
             is_only_checked: false,
+            allows_any_worker: false,
             command: None,
             program: None,
             types: PhantomData,
@@ -232,12 +235,24 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
+    /// Lets a handle with [`trust`](Self::trust) push tasks without naming their
+    /// [workers](Self::with_workers). Any client of the space can then choose their results.
+    #[must_use]
+    pub fn allow_any_worker(mut self) -> Self {
+        self.allows_any_worker = true;
+        self
+    }
+
     /// Sets the allowlist of submitters whose tasks this handle accepts, besides this client key.
     ///
     /// The handle's workers run only the tasks of these clients, including tasks with files, and
     /// neither list nor reserve other tasks. Workers serve the submitters round-robin, so
     /// priorities apply only among the tasks of one submitter. [`results`](Self::results) lists the
     /// tasks of these clients too.
+    ///
+    /// This list does not protect results. A push from this handle therefore fails with
+    /// [`Error::Invalid`], unless the handle names its [workers](Self::with_workers) or
+    /// [attesters](Self::checked), or [allows any worker](Self::allow_any_worker).
     #[must_use]
     pub fn trust(mut self, submitters: impl IntoIterator<Item = PublicKey>) -> Self {
         self.queue.trusted = Some(self.with_own_key(submitters).into());
@@ -354,11 +369,16 @@ impl<T, R> Tasks<T, R> {
 
     /// Fails if this handle cannot push any task.
     pub(crate) fn check_settings(&self) -> Result<(), Error> {
-        if self.check.is_some() && self.queue.access().take.is_some() {
-            let reason = "a checked task has attesters, and cannot name workers too";
-            return Err(Error::invalid("option")(reason.into()));
-        }
-        self.queue.check_name()
+        let needs_workers = self.queue.trusted.is_some() && !self.allows_any_worker;
+        let reason = match (&self.check, &self.queue.access().take) {
+            (Some(_), Some(_)) => "a checked task has attesters, and cannot name workers too",
+            (None, None) if needs_workers => {
+                "`trust` names only submitters, so any client could forge the result. Also name the `workers` (Rust: \
+                 `with_workers`), or accept all with `workers=\"any\"` (Rust: `allow_any_worker`)"
+            }
+            _ => return self.queue.check_name(),
+        };
+        Err(Error::invalid("option")(reason.into()))
     }
 
     /// Returns these keys and this client's key, sorted and without duplicates.
@@ -380,6 +400,7 @@ impl<T, R> Tasks<T, R> {
             heartbeat: self.heartbeat.clone(),
             check: self.check.clone(),
             is_only_checked: self.is_only_checked,
+            allows_any_worker: self.allows_any_worker,
             command: self.command,
             program: self.program.clone(),
             types: PhantomData,

@@ -18,7 +18,7 @@ type Queue = Tasks<u32, u32>;
 /// Returns a queue in which alice trusts only herself, and the space of bob.
 async fn start(space: &str) -> (Queue, Space) {
     let queue = connect(space).await.1.tasks("q").trust([]);
-    (queue, connect_as("bob", space).await.1)
+    (queue.allow_any_worker(), connect_as("bob", space).await.1)
 }
 
 /// Works like [`start`], but the tasks name bob as a worker. He signs none of his forgeries, and his

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::{Outcome, Push, Resume, TaskFilter, TaskState, Tasks};
+use bts_client::tasks::{Check, Outcome, Push, Resume, TaskFilter, TaskState, Tasks};
 use bts_client::{Access, Event, Field, Query, Space, Tuple, template};
 use futures_util::TryStreamExt;
 
@@ -35,6 +35,7 @@ fn echo(tasks: &Tasks<Field, Field>) -> Arc<AtomicU32> {
 async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() -> Tested {
     let ((_, space), (_, bob)) = (connect("signed").await, connect_as("bob", "signed").await);
     let [tasks, other] = ["q", "other"].map(|name| space.tasks::<Field, Field>(name).trust([]));
+    let tasks = tasks.allow_any_worker();
     let id = |id: &str| Push::default().id(id);
     for (position, text) in [(INPUT, "evil"), (ID, "b"), (QUEUE, "other")] {
         let task = tasks.push(Field::from("work")).await?;
@@ -60,6 +61,26 @@ async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() -> Tested 
             .finished,
         0
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn trust_alone_pushes_nothing() -> Tested {
+    let (client, space) = connect("alone").await;
+    let trusting = space.tasks::<u8, u8>("q").trust([]);
+    let errors = [
+        trusting.push(1).await.err(),
+        trusting.map([1]).await.err(),
+        trusting.map_job("night", [1], Resume::No).await.err(),
+    ];
+    for error in errors {
+        assert_matches!(error, Some(error @ Error::Invalid { .. }) if error.to_string().contains("`workers`"));
+    }
+    assert_eq!(total(&trusting).await, 0);
+    trusting.clone().with_workers([]).push(1).await?;
+    trusting.clone().allow_any_worker().push(2).await?;
+    let check = Check::by([client.public_key()]);
+    trusting.checked(check)?.push(3).await?;
     Ok(())
 }
 
@@ -379,7 +400,7 @@ async fn task_cannot_be_replayed_after_its_heartbeat_has_ended() {
         connect("replayed").await,
         connect_as("bob", "replayed").await,
     );
-    let tasks = space.tasks::<Field, Field>("q").trust([]);
+    let tasks = space.tasks::<Field, Field>("q").trust([]).allow_any_worker();
     let ephemeral = tasks.ephemeral().await.expect("a lease");
     let id = ephemeral
         .push(Field::from(1))
@@ -430,7 +451,7 @@ async fn task_that_is_protected_while_it_runs_does_not_stop_the_worker() {
 #[tokio::test]
 async fn copies_of_a_lease_do_not_hide_it() {
     let ((_, space), (_, bob)) = (connect("decoys").await, connect_as("bob", "decoys").await);
-    let tasks = space.tasks::<Field, Field>("q").trust([]);
+    let tasks = space.tasks::<Field, Field>("q").trust([]).allow_any_worker();
     let ephemeral = tasks.ephemeral().await.expect("a lease");
     let lease = bob.rd(template!["task heartbeat", _].template()).await;
     bob.out_all(vec![lease.expect("a lease"); 30])

@@ -942,6 +942,7 @@ components:
         name: { type: string }
         host: { type: string }
         slots: { type: integer }
+        memory: { type: integer, description: The bytes of memory that the worker offers to its tasks. }
         finished: { type: integer }
         failed: { type: integer }
         is_failing: { type: boolean, description: Whether its last three attempts have failed. }

@@ -15,7 +15,7 @@ async fn signatures_of_an_excluded_client_count_for_nothing() -> Outcome {
     let queue = queue.trust([eve.public_key()]);
     let named = queue.clone().with_workers([eve.public_key()]);
     let of_eve = eve.space("default")?.tasks::<u8, u8>("q");
-    let of_eve = of_eve.trust([alice.public_key()]);
+    let of_eve = of_eve.trust([alice.public_key()]).allow_any_worker();
     let answered = named.push(1).await?;
     let claim = of_eve.worker().claim().await?;
     claim.finish(tasks::Outcome::Done(1)).await?;
