@@ -120,7 +120,8 @@ impl VerifiedEvidence {
                 .split_once(':')
                 .ok_or(EvidenceError::Malformed { line })?;
             let version = version.parse().or(Err(EvidenceError::Malformed { line }))?;
-            if version != DATA_VERSION {
+            // Signed statements have not changed since format 23.
+            if ![DATA_VERSION, bts_core::format23::VERSION].contains(&version) {
                 return Err(EvidenceError::OtherVersion { line, version });
             }
             let bytes = HEXLOWER.decode(hex.as_bytes()).ok();

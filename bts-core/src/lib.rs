@@ -12,6 +12,7 @@ pub mod crypto;
 pub mod evidence;
 pub mod expiry;
 pub mod file;
+pub mod format23;
 pub mod generation;
 pub mod hash;
 pub mod ids;

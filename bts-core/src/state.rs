@@ -20,6 +20,7 @@ pub enum State {
     /// An ordinary tuple that has no author, because its signer only passes it on (R-4.3b).
     Anonymous {
         /// How many claims of the tuple have ended without a commit.
+        #[serde(with = "crate::format23::absent")]
         deliveries: u32,
     },
     /// A tuple that its signer has claimed. It becomes `Anonymous` when the claim expires.

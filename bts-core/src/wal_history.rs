@@ -10,9 +10,10 @@
 //!   connected. An old copy cannot advance the entry of a peer that is disconnected or rejects the
 //!   copy, so this test works after any number of restarts.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::codec;
+use crate::format23::absent::unless_absent;
 use crate::ids::{Incarnation, Lsn, ReplicaId, RunId};
 use crate::limits::{REPLICAS_MAX, WAL_RUNS_MAX};
 
@@ -26,6 +27,7 @@ pub struct KnownWal {
     /// The run that wrote this record, or `None` if the WAL was empty.
     pub run: Option<RunId>,
     /// The last record that the WAL had while the observer was connected.
+    #[serde(with = "crate::format23::absent")]
     pub witnessed: Lsn,
 }
 
@@ -41,7 +43,7 @@ pub struct WalHistory {
     pub runs: Vec<WalRun>,
     /// The vector clock: for each replica by its index, the last record that the WAL had while that
     /// replica was connected. Missing entries are 0.
-    #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
+    #[serde(deserialize_with = "vector_clock")]
     pub witnessed: Vec<Lsn>,
 }
 
@@ -121,4 +123,8 @@ impl WalHistory {
         let run = self.runs.iter().rfind(|run| run.after < record)?;
         Some(run.id)
     }
+}
+
+fn vector_clock<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Lsn>, D::Error> {
+    unless_absent(|| codec::at_most::<REPLICAS_MAX, _, _>(from))
 }

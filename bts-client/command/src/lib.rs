@@ -139,6 +139,7 @@ fn run_offline(
             }) => evidence::check(check, &args.config, output),
             ClusterCommand::Backup(backup) if backup.verify => backup.verify(output),
             ClusterCommand::Rescue(rescue) => rescue.run(&args.config, output),
+            ClusterCommand::Migrate(old) => cluster::migrate::data(old, &args.config, output),
             ClusterCommand::Restore(restore) => restore.run(&args.config, output),
             ClusterCommand::Found(found) => found.run(output),
             _ => return None,

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bts_core::codec::DATA_VERSION;
+use bts_core::format23::refusal;
 use bts_core::reconfiguration::RestoreError;
 
 use super::lost::LostFile;
@@ -38,11 +38,7 @@ pub enum BackupError {
     Exists(PathBuf),
     #[error("{} is not a complete backup", .0.display())]
     NotABackup(PathBuf),
-    #[error(
-        "{} has data version {version}, but this program reads version {DATA_VERSION}. Nothing was changed. Use the release \
-         of BTS that wrote it, or the next one",
-        path.display()
-    )]
+    #[error("{} has {}", path.display(), refusal(*version))]
     OtherVersion { path: PathBuf, version: u16 },
     #[error("cannot access {}: {error}", path.display())]
     File { path: PathBuf, error: io::Error },

@@ -10,8 +10,9 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use bts_core::codec::{self, DATA_VERSION};
+use bts_core::codec;
 use bts_core::file::{Block, Chain, FileRef, LINK_BYTES};
+use bts_core::format23::current_version;
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{Files, Manifest, Unreadable};
 use bts_link::cluster::Cluster;
@@ -66,7 +67,7 @@ impl Writer {
         }
         let new = NewFile::create_in(scratch.directory(), Visibility::Secret);
         let mut new = new.map_err(failed(path))?;
-        writeln!(new.file(), "{TITLE}{DATA_VERSION}").map_err(failed(path))?;
+        writeln!(new.file(), "{TITLE}{}", current_version()).map_err(failed(path))?;
         let path = path.into();
         Ok(Self { new, path })
     }
@@ -111,6 +112,12 @@ impl Writer {
         let mut all = [&block.next.0[..], &block.bytes].into_iter();
         all.try_for_each(|piece| self.new.file().write_all(piece))
             .map_err(failed(&self.path))
+    }
+
+    /// Adds all blocks of a value, as another backup [stores](Backup::stored) them.
+    pub(super) fn add_stored(&mut self, mut blocks: impl Read) -> Result<(), BackupError> {
+        let copied = io::copy(&mut blocks, self.new.file());
+        copied.map(drop).map_err(failed(&self.path))
     }
 
     /// Replaces the last part, which begins at `start`, by a marker that the backup omits this
@@ -179,7 +186,7 @@ impl Backup {
         let invalid = || BackupError::NotABackup(path.into());
         let version = read_version(&file).map_err(failed(path))?;
         let version = version.ok_or_else(invalid)?;
-        if version != DATA_VERSION {
+        if version != current_version() {
             let path = path.into();
             return Err(BackupError::OtherVersion { path, version });
         }

@@ -9,6 +9,7 @@ mod error;
 mod fetch;
 mod file;
 mod lost;
+mod migrate;
 mod rescue;
 mod scratch;
 mod values;
@@ -27,6 +28,8 @@ use file::Writer;
 pub use file::{Backup, IfLost, Saved};
 pub use lost::LostFile;
 use lost::{describe, describe_unanchored, stored_files};
+#[doc(hidden)]
+pub use migrate::{Migrated, Migration};
 #[doc(hidden)]
 pub use rescue::{KnownCluster, rescue};
 use scratch::Scratch;

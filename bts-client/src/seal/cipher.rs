@@ -179,7 +179,9 @@ pub(crate) fn key_number(stored: &Tuple) -> Option<usize> {
 
 /// Splits an envelope into the number of its sealing key, and its nonce with the ciphertext.
 fn parse_envelope(envelope: &Field) -> Option<(u64, &[u8])> {
-    let rest = bytes_of(envelope).strip_prefix(ENVELOPE_PREFIX)?;
+    // An envelope of format 23 has no prefix, and only its author could add one.
+    let bytes = bytes_of(envelope);
+    let rest = bytes.strip_prefix(ENVELOPE_PREFIX).unwrap_or(bytes);
     let (number, encrypted) = rest.split_first_chunk()?;
     Some((u64::from_le_bytes(*number), encrypted))
 }

@@ -63,6 +63,9 @@ mod save;
 
 // The public interface.
 mod api;
+#[cfg(feature = "admin")]
+#[doc(hidden)]
+pub mod format23;
 mod map;
 
 pub use crate::error::JobConflict;

@@ -25,6 +25,7 @@ mod state;
 mod transition;
 
 pub use backup::merge::{BackupMerge, BackupProgress};
+pub use backup::migrate::{Authored, migrate};
 pub use backup::restore::{RestoreError, restore};
 pub use backup::saved::{SavedState, SpaceStats};
 pub use change::{

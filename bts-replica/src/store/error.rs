@@ -3,7 +3,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bts_core::codec::DATA_VERSION;
 use bts_core::ids::Lsn;
 use bts_core::reconfiguration::StartError;
 use bts_core::replica::Unreplayable;
@@ -37,13 +36,10 @@ pub enum StoreError {
         name: String,
     },
     /// Another release wrote the data directory.
-    #[error(
-        "{path} has {found}, but this program reads version {DATA_VERSION}. Nothing was changed. Use the release of \
-         BTS that wrote it, or the next one"
-    )]
+    #[error("{path} has {found}")]
     Version {
         path: PathBuf,
-        /// The version that was found in the directory.
+        /// The version that was found in the directory, and what to do.
         found: String,
     },
     /// A part of the store is missing or was changed.

@@ -161,6 +161,7 @@ pub(super) struct MetadataUpdate {
     pub(super) complete_files: Option<Vec<CompleteFile>>,
     pub(super) peers: Option<Peers>,
     pub(super) runs: Option<Vec<WalRun>>,
+    #[serde(with = "bts_core::format23::absent")]
     pub(super) witnessed: Option<Vec<Lsn>>,
     /// The file of the next batch, if this is the last batch in its file.
     pub(super) next_file: Option<SegmentId>,

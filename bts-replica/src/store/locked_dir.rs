@@ -6,6 +6,7 @@ use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
 use bts_core::codec::{self, DATA_VERSION};
+use bts_core::format23;
 use bts_core::reconfiguration::StartError;
 use bts_link::data_dir::{VERSION, other_file, write_atomically};
 use bts_link::os::durable::{self, Visibility};
@@ -211,17 +212,22 @@ pub(crate) fn has_lost_version(dir: &Path) -> bool {
 /// Does not modify the directory.
 pub(crate) fn check_version(dir: &Path) -> Result<Contents, StoreError> {
     let file = dir.join(VERSION);
+    let unknown = |what: &str| {
+        format!(
+            "{what} `{VERSION}`, but this program reads version {DATA_VERSION}. Nothing was changed. Use the release of BTS that wrote it"
+        )
+    };
     let found = match read_uncached(&file) {
         Ok(text) => match String::from_utf8_lossy(&text).trim().parse::<u16>() {
-            Ok(DATA_VERSION) => return Ok(Contents::Data),
-            Ok(other) => format!("data version {other}"),
-            Err(_) => format!("no number in its file `{VERSION}`"),
+            Ok(version) if version == format23::current_version() => return Ok(Contents::Data),
+            Ok(other) => format23::refusal(other),
+            Err(_) => unknown("no number in its file"),
         },
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return Err(io_error(&file, "read")(error));
         }
         // The version file is durable before the first lock file is created.
-        Err(_) if dir.join(PROCESS_LOCK).exists() => format!("data without a file `{VERSION}`"),
+        Err(_) if dir.join(PROCESS_LOCK).exists() => unknown("data without a file"),
         Err(_) => return check_is_unused(dir).map(|()| Contents::Nothing),
     };
     let path = dir.to_owned();

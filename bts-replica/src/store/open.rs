@@ -235,7 +235,7 @@ fn first_state(changes: MetadataUpdate, first: &Frame, file: SegmentId) -> Optio
         accepted: changes.accepted,
         peers: changes.peers?,
         runs: changes.runs?,
-        witnessed: changes.witnessed?,
+        witnessed: changes.witnessed.unwrap_or_default(),
         complete_files: changes.complete_files?,
         tail: Tail {
             file,

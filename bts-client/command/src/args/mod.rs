@@ -235,6 +235,7 @@ impl Args {
                 Command::Cluster(
                     ClusterCommand::Backup(_)
                         | ClusterCommand::Rescue(_)
+                        | ClusterCommand::Migrate(_)
                         | ClusterCommand::Restore(_)
                 )
             )

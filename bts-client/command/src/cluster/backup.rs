@@ -153,6 +153,16 @@ pub(crate) fn own_client(settings: &Path) -> Result<Option<Config>, Failure> {
 
 /// Prints a summary of a new backup, and the files that it omits.
 pub(crate) fn print_saved(path: &Path, saved: &Saved, output: &Output) -> Result<Exit, Failure> {
+    print_saved_with(path, saved, [], output)
+}
+
+/// Works like [`print_saved`], with further members of the JSON object.
+pub(crate) fn print_saved_with<const N: usize>(
+    path: &Path,
+    saved: &Saved,
+    members: [(&str, Value); N],
+    output: &Output,
+) -> Result<Exit, Failure> {
     let backup = backup::Backup::open(path).map_err(failure)?;
     let census = total(&backup.census().map_err(failure)?);
     let omitted: Vec<_> = saved.omitted.iter().map(ToString::to_string).collect();
@@ -161,6 +171,9 @@ pub(crate) fn print_saved(path: &Path, saved: &Saved, output: &Output) -> Result
         json["bytes"] = saved.bytes.into();
         json["omitted"] = omitted.into();
         json["may_lack_writes"] = backup.may_miss_writes().into();
+        for (name, value) in members {
+            json[name] = value;
+        }
         output.line(&json.to_string())?;
     } else {
         output.lines(

@@ -7,6 +7,7 @@ pub(crate) mod backup;
 pub(crate) mod drops;
 pub(crate) mod evidence;
 pub(crate) mod join;
+pub(crate) mod migrate;
 mod overrule;
 pub(crate) mod progress;
 pub(crate) mod rescue;
@@ -73,6 +74,13 @@ pub(crate) enum ClusterCommand {
     /// which the data is complete. Proving that time requires the directories of n-f replicas, such
     /// as three of four. Continue with `bts cluster restore`.
     Rescue(Rescue),
+    /// Convert a backup or data directories of data version 23 into a new backup, offline
+    ///
+    /// Pass the old backup instead of NAME=DIR, or the directories of the stopped replicas as for
+    /// `bts cluster rescue`. The command only reads them, and you can repeat it after a crash.
+    /// Continue with `bts cluster restore`. Each client that has submitted tasks must then run
+    /// `bts tasks migrate`.
+    Migrate(Rescue),
     /// Create a data directory and a cluster file from a backup, offline
     ///
     /// Members and rights come from two sources: the BACKUP and the cluster FILE. The CLIENT of

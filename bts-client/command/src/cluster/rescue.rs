@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use bts_client::backup::{self, BackupError, KnownCluster};
+use bts_client::backup::{self, BackupError, KnownCluster, Saved};
 use bts_core::reconfiguration::{
     self, DataDirectory, Doubts, RescuedState, SourcedDirectory, Trust,
 };
@@ -41,12 +41,34 @@ struct Directory {
 impl Rescue {
     /// `settings` is the path of this host's client settings.
     pub(crate) fn run(&self, settings: &Path, output: &Output) -> Result<Exit, Failure> {
-        let known = self.known_cluster(settings)?;
+        let saved = self.save(settings, self.new_file()?, output)?;
+        print_saved(&self.file, &saved, output)
+    }
+
+    pub(super) fn new_file(&self) -> Result<&Path, Failure> {
         let last = Directory::from(&*self.file.to_string_lossy());
         if last.path.is_dir() {
             let why = "the last argument names the backup to create, such as saved.bts";
             return Err(Failure::cannot("create", &self.file, why));
         }
+        Ok(&self.file)
+    }
+
+    /// Returns the source, if it is one file instead of directories.
+    pub(super) fn only_file(&self) -> Option<&Path> {
+        match &self.directories[..] {
+            [Directory { source: None, path }] if !path.is_dir() => Some(path),
+            _ => None,
+        }
+    }
+
+    pub(super) fn save(
+        &self,
+        settings: &Path,
+        file: &Path,
+        output: &Output,
+    ) -> Result<Saved, Failure> {
+        let known = self.known_cluster(settings)?;
         let opened = self.open(output)?;
         let directories = opened.iter().map(|(given, directory)| SourcedDirectory {
             source: given.source.as_deref(),
@@ -61,18 +83,12 @@ impl Rescue {
             }
             lines.iter().for_each(|line| output.message(line));
         };
-        match backup::rescue(
-            &known,
-            &directories,
-            &self.file,
-            self.lost_files.choice(),
-            report,
-        ) {
+        match backup::rescue(&known, &directories, file, self.lost_files.choice(), report) {
             Err(error @ BackupError::FilesLost(_)) => {
                 let advice = "name further directories, or add --without-lost-files";
                 Err(Failure::new(Exit::Failed, format!("{error}\n{advice}")))
             }
-            saved => print_saved(&self.file, &saved.map_err(failure)?, output),
+            saved => saved.map_err(failure),
         }
     }
 

@@ -211,6 +211,15 @@ pub(crate) enum Command {
         /// The name of the queue
         queue: String,
     },
+    /// Sign this client's tasks anew after `bts cluster migrate`, in all spaces that it may read
+    ///
+    /// Until then, no client runs or reads these tasks. The exit code is 1 if a task is left, and
+    /// stderr says why. You can repeat the command.
+    Migrate {
+        /// The named workers for the tasks that were pushed with `trust`
+        #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
+        workers: Option<Vec<String>>,
+    },
 }
 
 #[derive(Debug, Args)]

@@ -30,8 +30,8 @@ pub(crate) const COUNTED_BY: [u8; 4] = [
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) version: VersionId,
-    pub(super) hash: ContentHash,
-    pub(super) access: Access,
+    pub(crate) hash: ContentHash,
+    pub(crate) access: Access,
     pub(crate) task: Checked,
 }
 

@@ -43,6 +43,8 @@ pub(crate) use push::{push, retry};
 pub use receipt::Receipt;
 #[cfg(feature = "checked")]
 pub use receipt::{ReceiptError, Scope, Verified};
+#[cfg(feature = "admin")]
+pub(crate) use record::Roster;
 pub(crate) use record::{Agreement, CHECKED, Checked, Conclusion, DISPUTED, FIELDS, PROPOSAL};
 pub(crate) use runs::CheckedRuns;
 pub(crate) use tally::{Tally, settle_all};

@@ -59,7 +59,7 @@ pub(crate) struct Round {
     /// The id that the round's runs share, and the entry of each attester's run. Both are empty in
     /// a proposal.
     pub(super) run_id: String,
-    pub(super) runs: Vec<VersionId>,
+    pub(crate) runs: Vec<VersionId>,
     /// The recorded answers, encrypted by the submitter for itself, and their number.
     pub(super) answers: Vec<u8>,
     pub(super) answered: u64,

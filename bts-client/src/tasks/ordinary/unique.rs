@@ -21,6 +21,7 @@ use bts_core::message::FoundVersion;
 
 use crate::error::Error;
 use crate::runtime::host;
+use crate::tasks::record::tuple::{Position, VERSION};
 use crate::tasks::store::Queue;
 
 /// A task that needs a unique id.
@@ -61,9 +62,15 @@ pub(crate) async fn push_once<C: Candidate>(
             if let Some(own) = own.filter(|own| own.at(0) == found.id.at(0)) {
                 return Ok(Pushed::New(own));
             }
+            let difference =
+                if found.tuple.0.get(Position::Version as usize) == Some(&VERSION.into()) {
+                    "only one of the two tasks has attesters"
+                } else {
+                    "the existing task has another format version"
+                };
             let existing = new.parse(&found).ok_or_else(|| Error::IdInUse {
                 id: id.into(),
-                difference: "only one of the two tasks has attesters".into(),
+                difference: difference.into(),
             })?;
             return Ok(Pushed::Existing(Box::new(existing)));
         }

@@ -26,6 +26,8 @@ use crate::tuple::{Field, Tuple};
 /// The format version of the record. Later versions keep the number of fields, and the fields up to
 /// [`Position::State`].
 pub(crate) const VERSION: u64 = 1;
+/// The version of a task of format 23 that waits for `bts tasks migrate`.
+pub(crate) const HELD_VERSION: u64 = 0;
 pub(crate) const FIELDS: usize = 16;
 /// The values of [`Position::Kind`]. A proposal is a task whose id may not be unique yet.
 pub(crate) const TASK: &str = "task";
@@ -105,7 +107,9 @@ pub(crate) enum Stage {
 /// Why a tuple that looks like a task is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
 pub(crate) enum InvalidEntry {
-    #[error("it has another format version, which needs another release of BTS")]
+    #[error(
+        "it has another format version, which needs another release of BTS, or `bts tasks migrate`"
+    )]
     OtherVersion,
     #[error("it is malformed")]
     Malformed,

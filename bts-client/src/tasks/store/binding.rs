@@ -24,7 +24,7 @@ use crate::error::Error;
 use crate::runtime::calls;
 use crate::space::BINDING;
 use crate::tasks::record::Group;
-use crate::tasks::record::tuple::{self, Phase, Position, group_field, parent_of};
+use crate::tasks::record::tuple::{self, InvalidEntry, Phase, Position, group_field, parent_of};
 use crate::tuple::{Field, Tuple};
 
 /// A binding has these fields: [`BINDING`], the queue, the id, the task's group, and the number of
@@ -219,7 +219,12 @@ impl Queue {
         Ok(match (is_proposal, is_by_submitter) {
             (true, true) => Bound::Proposal(found),
             (false, true) if arity != tuple::FIELDS => Bound::Task(found),
-            (false, _) if self.verify(&found).is_ok() => Bound::Task(found),
+            // A task of another release keeps its id.
+            (false, _)
+                if matches!(self.verify(&found), Ok(_) | Err(InvalidEntry::OtherVersion)) =>
+            {
+                Bound::Task(found)
+            }
             _ => Bound::Absent,
         })
     }

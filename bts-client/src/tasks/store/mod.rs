@@ -30,3 +30,5 @@ pub(crate) use queue::{
     is_temporary, recheck_after, reported_version, with_retry,
 };
 pub(crate) use trust::{PushDigest, PushHash, Signed, hash_of_access, verify_access};
+#[cfg(feature = "admin")]
+pub(crate) use trust::{hash, signer_of};

@@ -168,7 +168,7 @@ impl Queue {
     }
 
     /// Signs the outcome with which this client finishes a task.
-    pub(super) fn sign_outcome(&self, pushed: &Stored, finished: &Task) -> String {
+    pub(crate) fn sign_outcome(&self, pushed: &Stored, finished: &Task) -> String {
         self.sign(pushed, outcome_of(finished))
     }
 
@@ -257,13 +257,18 @@ impl PushDigest {
 
     /// Returns the client that signed this statement about the push, if the signature is valid.
     pub(crate) fn signer(self, signed: Signed<'_>, signature: &str) -> Option<PublicKey> {
-        let bytes = BASE64.decode(signature.as_bytes()).ok()?;
-        let (key, signature) = bytes.split_first_chunk()?;
-        let signature = Signature::from_slice(signature).ok()?;
-        let verifier = VerifyingKey::from_bytes(key).ok()?;
-        let verified = verifier.verify_strict(&message(self, signed), &signature);
-        verified.is_ok().then_some(PublicKey(*key))
+        signer_of(&message(self, signed), signature)
     }
+}
+
+/// Returns the client that signed a message, if the signature is valid.
+pub(crate) fn signer_of(message: &[u8], signature: &str) -> Option<PublicKey> {
+    let bytes = BASE64.decode(signature.as_bytes()).ok()?;
+    let (key, signature) = bytes.split_first_chunk()?;
+    let signature = Signature::from_slice(signature).ok()?;
+    let verifier = VerifyingKey::from_bytes(key).ok()?;
+    let verified = verifier.verify_strict(message, &signature);
+    verified.is_ok().then_some(PublicKey(*key))
 }
 
 /// Returns the access lists of a version, if they match the hash in the signed terms.
@@ -311,6 +316,6 @@ fn message(digest: PushDigest, signed: Signed<'_>) -> Vec<u8> {
     [b"BTS signed task 5", &hash(&(digest, signed))[..]].concat()
 }
 
-pub(super) fn hash(value: &impl Serialize) -> [u8; 32] {
+pub(crate) fn hash(value: &impl Serialize) -> [u8; 32] {
     Sha256::digest(codec::encode(value)).into()
 }

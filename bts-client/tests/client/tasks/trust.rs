@@ -400,7 +400,10 @@ async fn task_cannot_be_replayed_after_its_heartbeat_has_ended() {
         connect("replayed").await,
         connect_as("bob", "replayed").await,
     );
-    let tasks = space.tasks::<Field, Field>("q").trust([]).allow_any_worker();
+    let tasks = space
+        .tasks::<Field, Field>("q")
+        .trust([])
+        .allow_any_worker();
     let ephemeral = tasks.ephemeral().await.expect("a lease");
     let id = ephemeral
         .push(Field::from(1))
@@ -451,7 +454,10 @@ async fn task_that_is_protected_while_it_runs_does_not_stop_the_worker() {
 #[tokio::test]
 async fn copies_of_a_lease_do_not_hide_it() {
     let ((_, space), (_, bob)) = (connect("decoys").await, connect_as("bob", "decoys").await);
-    let tasks = space.tasks::<Field, Field>("q").trust([]).allow_any_worker();
+    let tasks = space
+        .tasks::<Field, Field>("q")
+        .trust([])
+        .allow_any_worker();
     let ephemeral = tasks.ephemeral().await.expect("a lease");
     let lease = bob.rd(template!["task heartbeat", _].template()).await;
     bob.out_all(vec![lease.expect("a lease"); 30])
