@@ -85,6 +85,9 @@ pub mod template;
 pub mod text;
 pub mod tuple;
 mod value;
+#[cfg(feature = "tasks")]
+#[doc(hidden)]
+pub mod views;
 mod work;
 
 pub use access::Access;

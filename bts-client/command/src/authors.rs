@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use bts_client::views::Author;
 use bts_client::{Client, PublicKey};
 use bts_link::{Identity, hex};
 
@@ -56,7 +57,7 @@ pub(crate) fn short_name(client: &Client, key: PublicKey) -> String {
 }
 
 pub(crate) fn json(client: &Client, key: PublicKey) -> serde_json::Value {
-    serde_json::json!({ "name": client.name_of(key), "key": key.to_string() })
+    serde_json::json!(Author::of(client, key))
 }
 
 /// Resolves a public key, a certificate file, or a name in the cluster file to a public key. Names

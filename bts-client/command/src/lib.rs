@@ -7,6 +7,7 @@ mod cluster;
 mod exit;
 mod input;
 mod keys;
+pub mod options;
 mod output;
 mod process;
 mod seal;

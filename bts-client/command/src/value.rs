@@ -7,6 +7,7 @@ use bts_client::{Field, Mode, Space, Tuple};
 
 /// The minimum duration, except for options where 0 has a meaning.
 pub(crate) const SECONDS_MIN: f64 = 0.1;
+pub(crate) const SECONDS_MAX: f64 = 1e9;
 
 /// The option that lets written tuples and values expire.
 #[derive(Debug, clap::Args)]
@@ -72,7 +73,7 @@ pub(crate) fn seconds_or_zero(text: &str) -> Result<Duration, String> {
 
 /// Checks the limits of a time from the command line or from HTTP.
 pub(crate) fn time(seconds: f64, min: f64) -> Result<Duration, String> {
-    if (min..=1e9).contains(&seconds) {
+    if (min..=SECONDS_MAX).contains(&seconds) {
         Ok(Duration::from_secs_f64(seconds))
     } else {
         Err(format!("expected seconds from {min} to 1e9"))

@@ -60,7 +60,9 @@ def _work(arguments: list[str]) -> int:
     try:
         with worker_client(options.config, options.trust) as client:
             queue = QueueAddress(options.config, options.space, options.queue, options.trust).queue(client)
-            worker = queue.work(options.processes, False, options.idle_timeout, options.grace, options.claim_ttl, None, options.max_tasks_per_child)
+            worker = queue.work(
+                slots=options.processes, idle_timeout=options.idle_timeout, grace=options.grace, claim_ttl=options.claim_ttl, calls_max=options.max_tasks_per_child
+            )
             trusted = ", ".join(dict.fromkeys([*options.trust, client.name]))
             print(f"bts: working on {options.queue!r} for {trusted}, {options.processes} at a time", file=sys.stderr)
             worked = Supervisor(worker, Processes(_pickles.run)).run()

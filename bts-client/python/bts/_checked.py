@@ -10,9 +10,9 @@ from ._values import Field
 FilePath = str | os.PathLike[str]
 
 
-def file_names(files: Iterable[FilePath], returns: Iterable[FilePath], directory: FilePath) -> tuple[list[str], list[str], str]:
+def file_names(files: Iterable[FilePath], returns: Iterable[FilePath], directory: FilePath) -> dict[str, object]:
     """Convert the file names of tasks for the native module. `directory` becomes absolute, so that a later `chdir` has no effect."""
-    return paths(files), paths(returns), os.path.abspath(directory)
+    return {"files": paths(files), "returns": paths(returns), "directory": os.path.abspath(directory)}
 
 
 def paths(names: Iterable[FilePath]) -> list[str]:
@@ -50,5 +50,5 @@ def verify(
         ValueError: a key in `attesters` is not a public key in hexadecimal, or `scope` is invalid.
     """
     receipt = receipt.encode() if isinstance(receipt, str) else receipt
-    signers = _native.verify(receipt, list(attesters.values()), agree, task, output, file_names(files, returns, directory), json.dumps(scope))
+    signers = _native.verify(receipt, list(attesters.values()), agree, task, output, json.dumps(scope), **file_names(files, returns, directory))
     return [name for name, key in attesters.items() if key in signers]

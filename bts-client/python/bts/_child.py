@@ -221,7 +221,7 @@ class _Child:
             with contextlib.suppress(ConnectionError, EOFError):
                 self._connection.sendall(b"\0")
                 while not self.is_stopped:
-                    self._answer(*_native.unpack_request(self._read_request()))
+                    self._answer(**_native.unpack_request(self._read_request()))
         finally:
             if self._own_loop:
                 self._own_loop.close()

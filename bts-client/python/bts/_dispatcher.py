@@ -46,8 +46,8 @@ class QueueAddress:
     is_shared: bool = True
 
     def queue(self, client: _blocking.Client) -> _native.Queue:
-        queue = client.space(self.space)._native.without_timeout().queue(self.name, _DEATHS_MAX, 0, None, None)
-        return queue.with_clients(self.peers, self.peers)
+        space = client.space(self.space)._native.without_timeout()
+        return space.queue(self.name, attempts=_DEATHS_MAX, backoff=0, workers=self.peers, trust=self.peers)
 
     def capacity(self, client: _blocking.Client) -> int:
         slots = sum(worker.slots for worker in client.space(self.space).workers() if worker.queue == self.name)
@@ -186,7 +186,7 @@ class Dispatcher:
         with contextlib.ExitStack() as stack:
             feed = self._feed = wait(self._queue.feed())
             if self._processes:
-                worker = self._queue.work(self._processes, False, None, None, None, None, self._calls_per_child, only_for=feed)
+                worker = self._queue.work(feed, slots=self._processes, calls_max=self._calls_per_child)
                 supervisor = Supervisor(worker, self._children)
                 # A fork in another thread could copy a lock that this thread holds.
                 supervisor.start_children()
@@ -291,12 +291,12 @@ class Dispatcher:
             future = self._sent[index]
             if type(outcome) is bytes:
                 future.complete(*_pickles.loads_outcome(outcome))
-            elif type(outcome) is not tuple:
+            elif type(outcome) is not dict:
                 future.complete(None, BrokenProcessPool("the worker's result is not a pickle"))
-            elif outcome[0] == "cancelled" and future.is_unwanted:
+            elif outcome["reason"] == "cancelled" and future.is_unwanted:
                 future.complete_as_withdrawn()
             else:
-                future.complete(None, BrokenProcessPool(f"the call failed: {' '.join(outcome[1][-1:])}"))
+                future.complete(None, BrokenProcessPool(f"the call failed: {' '.join(outcome['errors'][-1:])}"))
         with self._lock:
             for index in ended:
                 self._sent.pop(index).sent = None

@@ -235,7 +235,9 @@ class Tasks:
         names = [name for listed in lists if isinstance(listed, list) for name in listed]
         with worker_client(config, names, stopper) as client:
             slots = 1 if processes == 0 else processes
-            worker = self.queue(client)._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, max_tasks_per_child, memory=memory)
+            worker = self.queue(client)._native.work(
+                slots=slots, memory=memory, until_empty=until_empty, idle_timeout=idle_timeout, grace=grace, claim_ttl=claim_ttl, results_max=results_max, calls_max=max_tasks_per_child
+            )
             return Supervisor(worker, children, stopper).run()
 
     async def work_async(

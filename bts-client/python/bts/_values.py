@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from types import EllipsisType
-from typing import Any, Literal, NamedTuple, TypeVar, get_args
+from typing import Any, Literal, NamedTuple, TypeVar
 
 from ._native import Prefix
 from .errors import TaskError
@@ -202,10 +202,13 @@ class QueueInfo(NamedTuple):
     """The number of tasks of each job, by state."""
 
 
-def queue_info(native: tuple[str, int, list[int], int, dict[str, list[int]]]) -> QueueInfo:
-    name, workers, tasks, dropped, jobs = native
-    by_state = {job: dict(zip(get_args(State), numbers)) for job, numbers in jobs.items()}
-    return QueueInfo._make([name, workers, *tasks, dropped, by_state])
+def queue_info(view: dict[str, Any]) -> QueueInfo:
+    return from_view(QueueInfo, view | {"jobs": {job.pop("name"): job for job in view["jobs"]}})
+
+
+def from_view(record: type[_T], view: dict[str, Any]) -> _T:
+    """Return the named tuple with its members of a JSON view. A tuple cannot grow with the view, because programs unpack it."""
+    return record(**{name: view[name] for name in vars(record)["_fields"]})
 
 
 class WorkerInfo(NamedTuple):
@@ -306,19 +309,24 @@ class Codec:
     def result(self, field: Any) -> Any:
         return field
 
-    def finished(self, id: str, task: Any, result: Field | None, failed: tuple[str, list[str], Field | None] | None, verdict: str | None = None) -> Finished:
-        if result is not None:
+    def finished(self, id: str, task: Any, outcome: Field | dict[str, Any], verdict: str | None = None) -> Finished:
+        """`outcome` is the result, or else has the arguments of `failure`."""
+        if not isinstance(outcome, dict):
             try:
-                return Finished(id, task, self.result(result), [], verdict_of(verdict))
+                return Finished(id, task, self.result(outcome), [], verdict_of(verdict))
             except ValueError as error:
-                failed = "invalid", [str(error)], None
-        reason, errors, output = failed or ("invalid", [], None)
-        return Finished(id, task, output, errors or ["no reason given"], verdict_of(verdict), reason)
+                outcome = unreadable(error)
+        return Finished(id, task, outcome["output"], outcome["errors"] or ["no reason given"], verdict_of(verdict), outcome["reason"])
 
     def info(self, native: tuple[Any, str]) -> TaskInfo:
         task, fields = native[0], json.loads(native[1])
         verdict = verdict_of(fields["verdict"] and json.dumps(fields["verdict"]))
         return TaskInfo(**fields | {"task": self.task(task), "verdict": verdict})
+
+
+def unreadable(error: ValueError) -> dict[str, Any]:
+    """Return the outcome of a task whose result cannot be decoded."""
+    return {"reason": "invalid", "errors": [str(error)], "output": None}
 
 
 def failure(name: str, reason: str, errors: list[str], output: object) -> TaskError:

@@ -151,7 +151,7 @@ class Supervisor:
         self._worker.stop()
         self._worker.stop()
 
-    def _handle(self, event: _native.SpawnRequest | _native.ReapRequest | str | tuple[int, int, int] | None) -> bool:
+    def _handle(self, event: _native.SpawnRequest | _native.ReapRequest | str | dict[str, int] | None) -> bool:
         """Return whether the worker still runs."""
         if isinstance(event, str):
             _log.warning("%s", event)
@@ -160,7 +160,7 @@ class Supervisor:
             event.reaped(self._children.reap(event.process))
             return True
         if not isinstance(event, _native.SpawnRequest):
-            self._worked = Worked(*event) if event else self._worked
+            self._worked = Worked(**event) if event else self._worked
             return False
         process = None
         try:

@@ -16,6 +16,7 @@ from __future__ import annotations
 import asyncio  # asyncio only
 import contextlib
 import itertools
+import json
 import os
 import time
 from collections import deque
@@ -29,14 +30,13 @@ from ._checked import FilePath, file_names, paths
 from ._tuples import ClaimInfo, Handler, Removal, Template, handler
 from ._tuples import fields as _stored
 from ._values import Codec, Field, Finished, Nested, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Verdict, Versioned, Worked, WorkerInfo, queue_info, verdict_of
-from ._values import JobPlan, KeyEvent, KeyInfo, LockInfo, LogPart, SpaceInfo, at_least, failure, found, items, plan_of
+from ._values import JobPlan, KeyEvent, KeyInfo, LockInfo, LogPart, SpaceInfo, at_least, failure, found, from_view, items, plan_of, unreadable
 from ._workers import Stopper, Supervisor, Threads  # blocking: from ._workers import Stopper, Supervisor, Threads, stopping_on_signals
 from .errors import ClosedError, Error, MissedEventsError
 
 __all__ = ["Claim", "Client", "Handle", "Key", "Lease", "Log", "Map", "Queue", "Space", "SealingKey", "Stream", "TaskSet", "connect"]
 
 _T = TypeVar("_T")
-_Names = tuple[list[str], list[str], list[str]]
 _Claimed = tuple[Tuple, _native.Claim]
 _FIELDS = Codec()
 # A map reads at most this many inputs at once, for at most this many seconds.
@@ -111,7 +111,7 @@ class Client:
         Raises:
             bts.Error: as for any read.
         """
-        return [SpaceInfo(*it) for it in await wait_async(self._connected().spaces())]
+        return [SpaceInfo(**it) for it in await wait_async(self._connected().spaces())]
 
     async def close(self) -> None:
         """Put back the tuples of cancelled takes, and disconnect.
@@ -339,7 +339,7 @@ class Space:
             stopper._add(worker)
         with contextlib.nullcontext():  # blocking: with stopping_on_signals(worker):
             try:
-                return Worked(*await wait_async(worker.run()))
+                return Worked(**await wait_async(worker.run()))
             finally:
                 worker.stop()
                 worker.stop()
@@ -353,7 +353,7 @@ class Space:
             bts.Error: as for any read.
         """
         query = Template(template)
-        return [ClaimInfo(query.found((it[0], None, None)), *it[1:]) for it in await wait_async(self._native.claims(query.stored))]
+        return [ClaimInfo(**it | {"tuple": query.found((it["tuple"], None, None))}) for it in await wait_async(self._native.claims(query.stored))]
 
     async def break_claims(self, *template: Pattern) -> Removal:
         """Make the matching claimed and delayed tuples visible at once. Their holders can then no longer commit.
@@ -361,7 +361,7 @@ class Space:
         Raises:
             bts.Error: as for any write. Some of the claims may be broken.
         """
-        return Removal(*await wait_async(self._native.break_claims(Template(template).stored)))
+        return Removal(**await wait_async(self._native.break_claims(Template(template).stored)))
 
     async def retry_dead_letters(self, *template: Pattern) -> Removal:
         """Turn the dead letters of the matching tuples back into these tuples.
@@ -369,7 +369,7 @@ class Space:
         Raises:
             bts.Error: as for any write. It is safe to retry.
         """
-        return Removal(*await wait_async(self._native.retry_dead_letters(Template(template).stored)))
+        return Removal(**await wait_async(self._native.retry_dead_letters(Template(template).stored)))
 
     async def discard_dead_letters(self, *template: Pattern) -> Removal:
         """Remove the dead letters of the matching tuples.
@@ -377,7 +377,7 @@ class Space:
         Raises:
             bts.Error: as for any write. It is safe to retry.
         """
-        return Removal(*await wait_async(self._native.discard_dead_letters(Template(template).stored)))
+        return Removal(**await wait_async(self._native.discard_dead_letters(Template(template).stored)))
 
     async def remove_all(self, *template: Pattern) -> Removal:
         """Remove all matching tuples, one by one. Leave those that are claimed or held, or that this client may not take.
@@ -385,7 +385,7 @@ class Space:
         Raises:
             bts.Error: as for any write. It is safe to retry.
         """
-        return Removal(*await wait_async(self._native.remove_all(Template(template).stored)))
+        return Removal(**await wait_async(self._native.remove_all(Template(template).stored)))
 
     async def wait_none(self, *template: Pattern) -> None:
         """Wait until no tuple matches. A claimed tuple counts as a match until all tuples of its commit have appeared.
@@ -511,14 +511,27 @@ class Space:
         at_least(1, attempts=attempts, agree=agree, cores=cores)
         at_least(0, memory=memory)
         at_least(0.001, time_limit=time_limit, deadline=deadline)
-        native = self._native.queue(name, attempts, backoff, time_limit, keep_results)
-        if workers == "any":
-            native, workers = native.allow_any_worker(), None
-        native = native.with_clients(*(None if names is None else items(names, is_ordered=False) for names in (workers, trust)))
-        if attesters is not None or agree or deadline:
-            native = native.checked(items(attesters or [], is_ordered=False), agree, deadline)
-        native = native.with_files(file_names(files, returns, directory), paths(returns_optional), results, overwrite)
-        return Queue(native.with_command(command, program).with_needs(cores, memory))
+        lists = {"workers": None if workers == "any" else workers, "trust": trust, "attesters": attesters}
+        native = self._native.queue(
+            name,
+            attempts=attempts,
+            backoff=backoff,
+            time_limit=time_limit,
+            keep_results=keep_results,
+            cores=cores,
+            memory=memory,
+            allows_any_worker=workers == "any",
+            agree=agree,
+            deadline=deadline,
+            returns_optional=paths(returns_optional),
+            results=results,
+            overwrite=overwrite,
+            command=command,
+            program=program,
+            **{setting: items(names, is_ordered=False) for setting, names in lists.items() if names is not None},
+            **file_names(files, returns, directory),
+        )
+        return Queue(native)
 
     async def queues(self) -> list[QueueInfo]:
         """Return the queues that have tasks or workers, sorted by name.
@@ -526,7 +539,7 @@ class Space:
         Raises:
             bts.Error: as for any read.
         """
-        return [queue_info(it) for it in await wait_async(self._native.queues())]
+        return [queue_info(it) for it in json.loads(await wait_async(self._native.queues()))]
 
     async def workers(self) -> list[WorkerInfo]:
         """Return the workers of all queues.
@@ -534,7 +547,7 @@ class Space:
         Raises:
             bts.Error: as for any read.
         """
-        return [WorkerInfo(*it) for it in await wait_async(self._native.workers())]
+        return [from_view(WorkerInfo, it) for it in json.loads(await wait_async(self._native.workers()))]
 
     def key(self, name: str) -> Key:
         """Return the key (an entry of the key-value store) with this name. Templates never match keys.
@@ -550,7 +563,7 @@ class Space:
         Raises:
             bts.Error: as for any read.
         """
-        return [KeyInfo(*it) for it in await wait_async(self._native.keys().names(prefix))]
+        return [KeyInfo(**it) for it in await wait_async(self._native.keys().names(prefix))]
 
     async def delete_keys(self, prefix: str) -> Removal:
         """Delete the keys whose names begin with `prefix`, one by one. Leave those that are permanent, held or write-protected.
@@ -558,7 +571,7 @@ class Space:
         Raises:
             bts.Error: as for any write. It is safe to retry.
         """
-        return Removal(*await wait_async(self._native.keys().delete_all(prefix)))
+        return Removal(**await wait_async(self._native.keys().delete_all(prefix)))
 
     def watch_keys(self, prefix: str = "") -> Stream[KeyEvent]:
         """Iterate over the current values of the keys whose names begin with `prefix`, and then over each change and deletion.
@@ -569,7 +582,7 @@ class Space:
         Raises:
             bts.Error: from the stream, see `Stream`.
         """
-        return Stream(lambda: self._native.keys().watch_prefix(prefix), lambda it: KeyEvent(*it))._begin()
+        return Stream(lambda: self._native.keys().watch_prefix(prefix), lambda it: KeyEvent(**it))._begin()
 
     async def locks(self) -> list[LockInfo]:
         """Return the holders of all locks, semaphores and elections, sorted by name.
@@ -577,7 +590,7 @@ class Space:
         Raises:
             bts.Error: as for any read.
         """
-        return [LockInfo(*it) for it in await wait_async(self._native.keys().locks())]
+        return [LockInfo(**it) for it in await wait_async(self._native.keys().locks())]
 
     def log(self, name: str) -> Log:
         """Return the append-only log with this name.
@@ -789,8 +802,8 @@ class Queue:
         """
         at_least(1, cores=cores)
         at_least(0, memory=memory)
-        native = self._native if cores is memory is None else self._native.with_needs(cores, memory)
-        return (await self._push(native, [task], id, delay, priority, after, (paths(files), paths(returns), paths(returns_optional))))[0]
+        names = {"files": paths(files), "returns": paths(returns), "returns_optional": paths(returns_optional)}
+        return (await self._push([task], after, id=id, delay=delay, priority=priority, cores=cores, memory=memory, **names))[0]
 
     async def push_all(
         self, tasks: Iterable[Field], *, id: str | None = None, delay: float = 0, priority: Priority = "normal", after: Iterable[str | Handle] = ()
@@ -801,13 +814,11 @@ class Queue:
             MalformedError: there are several tasks for one `id`, or an output overlaps another name.
             bts.Error: as for `push`. Some of the tasks may be in the queue.
         """
-        return await self._push(self._native, items(tasks, is_ordered=False), id, delay, priority, after, ([], [], []))
+        return await self._push(items(tasks, is_ordered=False), after, id=id, delay=delay, priority=priority)
 
-    async def _push(
-        self, native: _native.Queue, batch: Sequence[Field], id: str | None, delay: float, priority: Priority, after: Iterable[str | Handle], names: _Names
-    ) -> list[Handle]:
+    async def _push(self, batch: Sequence[Field], after: Iterable[str | Handle], **options: object) -> list[Handle]:
         dependencies = [getattr(it, "_native", None) or self._native.task(cast(str, getattr(it, "id", it))) for it in items(after, is_ordered=False)]
-        pushed = await wait_async(native.push_all(batch, id, delay, priority, dependencies, names))
+        pushed = await wait_async(self._native.push_all(batch, dependencies, **options))
         return [Handle(self, it) for it in pushed]
 
     def map(self, inputs: Iterable[Field], *, job: str | None = None, resume: bool = False, keep_done: bool = False, return_exceptions: bool = False) -> Map:
@@ -878,7 +889,7 @@ class Queue:
             bts.Error: from the stream, see `Stream`. A failed task raises only in `Finished.result`.
         """
         codec = self._codec
-        return Stream(lambda: self._native.results(follow), lambda it: codec.finished(it[0], codec.task(it[1]), *it[2:]))._begin()
+        return Stream(lambda: self._native.results(follow), lambda it: codec.finished(**it | {"task": codec.task(it["task"])}))._begin()
 
     def tasks(self, state: State | None = None) -> Stream[TaskInfo]:
         """Iterate over the tasks in `state`, or else over all tasks, state by state. Waiting tasks are in the order in which they will run.
@@ -895,7 +906,7 @@ class Queue:
         Raises:
             bts.Error: as for any read.
         """
-        return queue_info(await wait_async(self._native.counts()))
+        return queue_info(json.loads(await wait_async(self._native.counts())))
 
     async def pending_reasons(self) -> list[str]:
         """Return why tasks are pending, as one sentence for each reason: no worker, a decline, a full quota, a dependency or a delay.
@@ -973,7 +984,10 @@ class Queue:
         if not callable(function):
             raise TypeError(f"{function!r} is not a function")
         threads = Threads(function, asyncio.get_running_loop())  # blocking: threads = Threads(function)
-        supervisor = Supervisor(self._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, None, files_from_anybody, memory=memory), threads, stopper)
+        worker = self._native.work(
+            slots=slots, memory=memory, until_empty=until_empty, idle_timeout=idle_timeout, grace=grace, claim_ttl=claim_ttl, results_max=results_max, files_from_anybody=files_from_anybody
+        )
+        supervisor = Supervisor(worker, threads, stopper)
         return await supervisor.run_async()  # blocking: return supervisor.run()
 
 
@@ -1010,7 +1024,7 @@ class Handle:
             RefusedError: the task is a checked task of another client.
             bts.Error: as for any read. Without a timeout, the call waits through outages.
         """
-        return self._codec.finished(self.id, None, *await wait_async(self._native.result(timeout))).result()
+        return self._codec.finished(self.id, None, await wait_async(self._native.result(timeout))).result()
 
     async def info(self) -> TaskInfo:
         """Return the state of the task, its attempts, its worker and its errors.
@@ -1038,7 +1052,7 @@ class Handle:
             RefusedError: the task is a checked task of another client.
             bts.Error: from the stream, see `Stream`.
         """
-        return Stream(lambda: self._native.logs(follow), lambda it: LogPart(*it))._begin()
+        return Stream(lambda: self._native.logs(follow), lambda it: LogPart(**it))._begin()
 
     async def save_partial_output(self, names: Iterable[FilePath]) -> list[str]:
         """Download partial output, such as logs, from the last attempt of a failed task. Return those of `names` that were saved.
@@ -1167,12 +1181,12 @@ class Map(AsyncIterator[Any]):
             raise error or StopAsyncIteration
         self._position += 1
         self.verdict = verdict_of(self._verdicts.pop(self._position, None))
-        if type(result := self._results.popleft()) is not tuple:
+        if type(result := self._results.popleft()) is not dict:
             try:
                 return self._decode(result)
             except ValueError as invalid:
-                result = "invalid", [str(invalid)], None
-        failed = failure(f"input {self._position}", *result)
+                result = unreadable(invalid)
+        failed = failure(f"input {self._position}", **result)
         if self._returns_exceptions:
             return failed
         raise failed
@@ -1198,13 +1212,12 @@ class Map(AsyncIterator[Any]):
         try:
             await self._start()
             while (native := self._native) and (step := await wait_async(native.next())):
-                results, verdicts, wants_inputs, *numbers = step
-                self._verdicts = {self._position + 1 + index: verdict for index, verdict in verdicts}
-                self.progress = Progress(*numbers)
-                self._results.extend(results)
-                if wants_inputs:
+                self._verdicts = {self._position + 1 + index: verdict for index, verdict in step["verdicts"].items()}
+                self.progress = Progress(step["done"], step["failed"])
+                self._results.extend(step["results"])
+                if step["wants_inputs"]:
                     self._feed(native)
-                if results:
+                if step["results"]:
                     return True
                 await asyncio.sleep(0)  # asyncio only
         except BaseException:

@@ -48,18 +48,20 @@ const LENGTH_BYTES: usize = 8;
 const PIPELINE_TIME: Duration = Duration::from_millis(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The submitter's public key, the number of the attempt, the slots, whether the task is checked,
-/// its directory, the Unix time in seconds until which pipelined inputs may start, and the inputs
-/// with their ids.
-type Request<V> = (
-    String,
-    u32,
-    Vec<usize>,
-    bool,
-    Option<PathBuf>,
-    f64,
-    Vec<(String, V)>,
-);
+#[derive(Serialize, Deserialize, IntoPyObject)]
+pub(crate) struct Request<V> {
+    /// The submitter's public key.
+    submitter: String,
+    /// The number of the attempt.
+    number: u32,
+    slots: Vec<usize>,
+    is_checked: bool,
+    directory: Option<PathBuf>,
+    /// The Unix time in seconds until which pipelined inputs may start.
+    deadline: f64,
+    /// The inputs with their ids.
+    inputs: Vec<(String, V)>,
+}
 
 #[derive(Serialize, Deserialize)]
 enum Reply {
@@ -279,17 +281,16 @@ impl Child {
 pub(crate) fn unpack_request(message: &[u8]) -> PyResult<Request<Value>> {
     let (request, _): (Request<Field>, _) = decode_from_slice(message, standard())
         .map_err(|error| PyValueError::new_err(error.to_string()))?;
-    let (submitter, number, slots, is_checked, directory, deadline, inputs) = request;
-    let inputs = inputs.into_iter().map(|(id, input)| (id, Value(input)));
-    Ok((
-        submitter,
-        number,
-        slots,
-        is_checked,
-        directory,
-        deadline,
-        inputs.collect(),
-    ))
+    let inputs = request.inputs.into_iter();
+    Ok(Request {
+        submitter: request.submitter,
+        number: request.number,
+        slots: request.slots,
+        is_checked: request.is_checked,
+        directory: request.directory,
+        deadline: request.deadline,
+        inputs: inputs.map(|(id, input)| (id, Value(input))).collect(),
+    })
 }
 
 #[pyfunction]
@@ -342,17 +343,17 @@ fn request_for(
     later: &[(Field, Attempt)],
 ) -> io::Result<Vec<u8>> {
     let later = later.iter().map(|(input, attempt)| (attempt.id(), input));
-    let inputs: Vec<_> = [(attempt.id(), input)].into_iter().chain(later).collect();
+    let inputs = [(attempt.id(), input)].into_iter().chain(later);
     let deadline = (SystemTime::now() + PIPELINE_TIME).duration_since(UNIX_EPOCH);
-    framed(&(
-        attempt.submitter().to_string(),
-        attempt.number(),
-        attempt.slots(),
-        attempt.is_checked(),
-        attempt.directory(),
-        deadline.unwrap_or_default().as_secs_f64(),
-        inputs,
-    ))
+    framed(&Request {
+        submitter: attempt.submitter().to_string(),
+        number: attempt.number(),
+        slots: attempt.slots().into(),
+        is_checked: attempt.is_checked(),
+        directory: attempt.directory().map(Into::into),
+        deadline: deadline.unwrap_or_default().as_secs_f64(),
+        inputs: inputs.map(|(id, input)| (id.into(), input)).collect(),
+    })
 }
 
 fn framed(value: &impl Serialize) -> io::Result<Vec<u8>> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bts_client::template::Pattern;
 use bts_client::tuple::{FieldType, Int};
-use bts_client::{Field, Lease, Removal, Template, Tuple};
+use bts_client::{Field, Lease, Template, Tuple};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyOverflowError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -41,10 +41,6 @@ pub(crate) fn fields(tuple: Tuple) -> Vec<Value> {
 }
 
 /// Returns how many items a call has removed, and how many it has left.
-pub(crate) fn counts(removal: Removal) -> (u64, u64) {
-    (removal.removed, removal.left)
-}
-
 pub(crate) fn template(conditions: Vec<Condition>) -> Template {
     conditions
         .into_iter()

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use bts_client::Error;
-use bts_client::keys::KeyEvent;
+use bts_client::keys::{KeyEvent, KeyInfo, LockInfo};
 use futures_util::TryStreamExt;
 use futures_util::future::OptionFuture;
 use pyo3::prelude::*;
@@ -12,6 +12,7 @@ use crate::call::{Call, Runtime};
 use crate::client::Client;
 use crate::convert::{LeaseTtl, Value, tuple};
 use crate::mutex::lock;
+use crate::records::{self, Removal};
 
 /// The keys of one space. The first argument of most methods is the name of a key.
 #[pyclass(frozen, module = "bts._native")]
@@ -41,15 +42,12 @@ impl Keys {
         let (space, client) = (self.space.clone(), self.client.clone());
         self.runtime.call(async move {
             let keys = space.keys(&prefix).await?.into_iter();
-            Ok(keys
-                .map(|info| {
-                    (
-                        info.name,
-                        info.version,
-                        info.author.map(|key| client.name_of(key)),
-                    )
-                })
-                .collect::<Vec<_>>())
+            let record = |key: KeyInfo| records::KeyInfo {
+                name: key.name,
+                version: key.version,
+                author: key.author.map(|key| client.name_of(key)),
+            };
+            Ok(keys.map(record).collect::<Vec<_>>())
         })
     }
 
@@ -57,9 +55,12 @@ impl Keys {
         let (space, client) = (self.space.clone(), self.client.clone());
         self.runtime.call(async move {
             let locks = space.locks().await?.into_iter();
-            Ok(locks
-                .map(|lock| (lock.name, lock.kind.name(), client.name_of(lock.holder)))
-                .collect::<Vec<_>>())
+            let record = |lock: LockInfo| records::LockInfo {
+                name: lock.name,
+                kind: lock.kind.name(),
+                holder: client.name_of(lock.holder),
+            };
+            Ok(locks.map(record).collect::<Vec<_>>())
         })
     }
 
@@ -105,7 +106,7 @@ impl Keys {
     fn delete_all(&self, prefix: String) -> Call {
         let space = self.space.clone();
         self.runtime
-            .call(async move { Ok(crate::convert::counts(space.delete_keys(&prefix).await?)) })
+            .call(async move { Ok(Removal::from(space.delete_keys(&prefix).await?)) })
     }
 
     fn delete(&self, name: &str) -> Call {
@@ -124,7 +125,6 @@ impl Keys {
         })
     }
 
-    /// Each item of the stream has the kind, the name, the value, the version and the author.
     fn watch_prefix(&self, prefix: String) -> Call {
         let (space, client) = (self.space.clone(), self.client.clone());
         let runtime = self.runtime;
@@ -136,12 +136,24 @@ impl Keys {
                     value,
                     version,
                     author,
-                } => {
-                    let author = author.map(|key| client.name_of(key));
-                    ("set", name, Some(Value(value)), Some(version), author)
-                }
-                KeyEvent::Deleted { name } => ("deleted", name, None, None, None),
-                KeyEvent::Synced => ("synced", String::new(), None, None, None),
+                    ..
+                } => records::KeyEvent {
+                    kind: "set",
+                    name,
+                    value: Some(Value(value)),
+                    version: Some(version),
+                    author: author.map(|key| client.name_of(key)),
+                },
+                KeyEvent::Deleted { name, .. } => records::KeyEvent {
+                    kind: "deleted",
+                    name,
+                    ..Default::default()
+                },
+                KeyEvent::Synced => records::KeyEvent {
+                    kind: "synced",
+                    ..Default::default()
+                },
+                _ => unreachable!("the library of this release has no other events"),
             })))
         })
     }

@@ -1,6 +1,7 @@
 //! The binding of `map`. The thread that reads the results also supplies the inputs. Results and
 //! inputs cross the boundary to Python in chunks.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bts_client::Error;
@@ -14,7 +15,7 @@ use crate::call::{Call, Runtime};
 use crate::convert::Value;
 use crate::errors::Failure;
 use crate::mutex::lock;
-use crate::outcome::{as_json, item};
+use crate::outcome::{Item, as_json, item};
 
 /// Maximum number of results that one call returns.
 pub(crate) const CHUNK: usize = 1024;
@@ -28,6 +29,18 @@ pub(crate) struct Map {
     /// The fields of `bts.JobPlan` as JSON, if this is a job.
     #[pyo3(get)]
     plan: Option<String>,
+}
+
+#[derive(IntoPyObject)]
+struct Step {
+    results: Vec<Item>,
+    /// By the index of their result.
+    verdicts: BTreeMap<usize, String>,
+    /// Whether to call `feed`.
+    wants_inputs: bool,
+    /// The numbers of all inputs that are done, and that failed.
+    done: u64,
+    failed: u64,
 }
 
 impl Map {
@@ -56,9 +69,8 @@ impl Map {
 
 #[pymethods]
 impl Map {
-    /// Waits until there are results, or capacity for inputs. The call returns the results, the
-    /// verdicts with their indexes, whether to call `feed`, and the numbers of inputs that are done
-    /// and that failed. It returns `None` after the last result.
+    /// Waits until there are results, or capacity for inputs. The call returns a [`Step`], or `None`
+    /// after the last result.
     fn next(&self) -> Call {
         let (map, inputs) = (self.map.clone(), lock(&self.inputs).clone());
         self.runtime.call(async move {
@@ -75,7 +87,7 @@ impl Map {
                 },
                 Some(()) = room => None,
             };
-            let (mut items, mut verdicts, mut next) = (Vec::new(), Vec::new(), first);
+            let (mut items, mut verdicts, mut next) = (Vec::new(), BTreeMap::new(), first);
             while let Some(result) = next {
                 items.push(item(result));
                 verdicts.extend(as_json(map.verdict()).map(|verdict| (items.len() - 1, verdict)));
@@ -83,17 +95,14 @@ impl Map {
                     .then(|| map.arrived_outcome())
                     .flatten();
             }
-            let (has_room, progress) = (
-                inputs.is_some_and(|inputs| inputs.capacity() > 0),
-                map.progress(),
-            );
-            Ok(Some((
-                items,
+            let progress = map.progress();
+            Ok(Some(Step {
+                results: items,
                 verdicts,
-                has_room,
-                progress.done,
-                progress.failed,
-            )))
+                wants_inputs: inputs.is_some_and(|inputs| inputs.capacity() > 0),
+                done: progress.done,
+                failed: progress.failed,
+            }))
         })
     }
 

@@ -6,16 +6,16 @@ use pyo3::prelude::*;
 
 use crate::convert::Value;
 
-/// The reason and the errors of a failed task, and any result that the task still delivered.
-pub(crate) type Errors = (&'static str, Vec<String>, Option<Value>);
+/// Why a task failed, and any result that the task still delivered.
+#[derive(IntoPyObject)]
+pub(crate) struct Errors {
+    reason: &'static str,
+    errors: Vec<String>,
+    output: Option<Value>,
+}
 
 pub(crate) fn as_json(verdict: Option<&Verdict>) -> Option<String> {
     verdict.map(|verdict| serde_json::json!(verdict).to_string())
-}
-
-pub(crate) fn errors_of(failed: Failed) -> Errors {
-    let output = failed.output.map(|field| Value(*field));
-    (failed.reason.name(), failed.errors, output)
 }
 
 /// The result of one input, or why there is none.
@@ -26,8 +26,12 @@ pub(crate) enum Item {
 }
 
 pub(crate) fn item(result: Result<Field, Failed>) -> Item {
-    result.map_or_else(
-        |failed| Item::Failed(errors_of(failed)),
-        |result| Item::Done(Value(result)),
-    )
+    match result {
+        Ok(result) => Item::Done(Value(result)),
+        Err(failed) => Item::Failed(Errors {
+            reason: failed.reason.name(),
+            errors: failed.errors,
+            output: failed.output.map(|field| Value(*field)),
+        }),
+    }
 }

@@ -19,6 +19,7 @@ use crate::call::{Call, Runtime};
 use crate::child::{self, Answer, Child, SpawnedChild};
 use crate::errors::Failure;
 use crate::mutex::lock;
+use crate::records::Worked;
 
 /// The worker stops after this many consecutive failures to start a child.
 const FAILED_STARTS_MAX: u32 = 3;
@@ -58,8 +59,7 @@ enum Event {
     SpawnRequest(SpawnRequest),
     ReapRequest(ReapRequest),
     Warning(String),
-    /// The numbers of [`tasks::Worked`].
-    Ended((u64, u64, u64)),
+    Ended(Worked),
 }
 
 /// The state that all slots share.
@@ -210,7 +210,7 @@ impl Pool {
                 (Some(failure), _) => Err(failure),
                 (None, Err(error)) => Err(error.into()),
                 (None, Ok(worked)) => {
-                    Ok(Event::Ended((worked.finished, worked.failed, worked.lost)))
+                    Ok(Event::Ended(worked.into()))
                 }
             });
     }

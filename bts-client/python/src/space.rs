@@ -1,11 +1,11 @@
 //! Clients, and the operations on tuples.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bts_client::Streamed;
 use bts_client::seal::Protection;
+use bts_client::views;
 use bts_client::{
     Access, ClaimInfo, ClaimState, Config, Event, Query, Sealed, SpaceInfo, WatchOptions,
 };
@@ -14,14 +14,18 @@ use futures_util::stream;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
+use pyo3::types::PyDict;
+use serde_json::json;
 use std::io;
 
 use crate::call::{Call, Runtime};
 use crate::claim::Claim;
 use crate::client::Client;
-use crate::convert::{Condition, LeaseTtl, Seconds, Ttl, Value, counts, fields, template, tuple};
+use crate::convert::{Condition, LeaseTtl, Seconds, Ttl, Value, fields, template, tuple};
 use crate::keys::Keys;
-use crate::tasks::{self, Queue};
+use crate::options::Keywords;
+use crate::records::{self, Removal};
+use crate::tasks::Queue;
 use crate::worker::{Settings, TupleWorker};
 
 #[pyclass(frozen, module = "bts._native")]
@@ -122,13 +126,13 @@ impl Client {
                     .clients
                     .iter()
                     .map(|(key, bytes)| (client.name_of(*key), *bytes));
-                (
-                    space.name,
-                    space.tuples,
-                    space.keys,
-                    space.bytes,
-                    clients.collect::<BTreeMap<_, _>>(),
-                )
+                records::SpaceInfo {
+                    clients: clients.collect(),
+                    name: space.name,
+                    tuples: space.tuples,
+                    keys: space.keys,
+                    bytes: space.bytes,
+                }
             };
             let spaces = client.client.spaces().await?;
             Ok(spaces.into_iter().map(row).collect::<Vec<_>>())
@@ -270,7 +274,6 @@ impl Space {
         }
     }
 
-    /// The call returns the fields of each `ClaimInfo`.
     fn claims(&self, conditions: Vec<Condition>) -> Call {
         call!(self, |client, space| {
             let row = |ClaimInfo {
@@ -289,15 +292,15 @@ impl Space {
                     _ => (None, None, None, None),
                 };
                 let (age, due_in) = (age.map(seconds), due_in.map(seconds));
-                (
-                    fields(tuple),
-                    name,
-                    client.name_of(holder),
+                records::ClaimInfo {
+                    tuple: fields(tuple),
+                    state: name,
+                    holder: client.name_of(holder),
                     deliveries,
                     age,
                     due_in,
                     reason,
-                )
+                }
             };
             let all = space.claims(template(conditions)).await?;
             all.into_iter().map(row).collect::<Vec<_>>()
@@ -306,28 +309,28 @@ impl Space {
 
     fn break_claims(&self, conditions: Vec<Condition>) -> Call {
         let query = template(conditions);
-        call!(self, |_client, space| counts(
+        call!(self, |_client, space| Removal::from(
             space.break_claims(query).await?
         ))
     }
 
     fn retry_dead_letters(&self, conditions: Vec<Condition>) -> Call {
         let query = template(conditions);
-        call!(self, |_client, space| counts(
+        call!(self, |_client, space| Removal::from(
             space.retry_dead_letters(query).await?
         ))
     }
 
     fn discard_dead_letters(&self, conditions: Vec<Condition>) -> Call {
         let query = template(conditions);
-        call!(self, |_client, space| counts(
+        call!(self, |_client, space| Removal::from(
             space.discard_dead_letters(query).await?
         ))
     }
 
     fn remove_all(&self, conditions: Vec<Condition>) -> Call {
         let query = template(conditions);
-        call!(self, |_client, space| counts(
+        call!(self, |_client, space| Removal::from(
             space.remove_all(query).await?
         ))
     }
@@ -368,7 +371,7 @@ impl Space {
     fn watch(&self, conditions: Vec<Condition>, existing: bool, taken: bool) -> Call {
         let (query, options) = (
             template(conditions).with_author(),
-            WatchOptions { existing, taken },
+            WatchOptions::default().existing(existing).taken(taken),
         );
         call!(self, |client, space| {
             let events = space.watch_with(query, options).await?;
@@ -449,58 +452,30 @@ impl Space {
         })
     }
 
-    fn queue(
-        &self,
-        name: &str,
-        attempts: Option<u32>,
-        backoff: Option<Seconds>,
-        time_limit: Option<Seconds>,
-        keep_results: Option<Seconds>,
-    ) -> PyResult<Queue> {
-        let mut tasks = self.unsealed()?.tasks(name);
-        if let Some(attempts) = attempts {
-            tasks = tasks.attempts(attempts);
-        }
-        if let Some(backoff) = backoff {
-            tasks = tasks.backoff(backoff.0);
-        }
-        if let Some(limit) = time_limit {
-            tasks = tasks.time_limit(limit.0);
-        }
-        if let Some(time) = keep_results {
-            tasks = tasks.keep_results(time.0);
-        }
-        Ok(Queue {
+    #[pyo3(signature = (name, **options))]
+    fn queue(&self, name: &str, options: Option<&Bound<'_, PyDict>>) -> PyResult<Queue> {
+        let queue = Queue {
             client: self.client.clone(),
-            tasks,
-        })
+            tasks: self.unsealed()?.tasks(name),
+        };
+        Ok(queue.with(&Keywords(options))?)
     }
 
+    /// The call returns a list of views as JSON.
     fn queues(&self) -> PyResult<Call> {
         let space = self.unsealed()?.clone();
         Ok(self.client.runtime.call(async move {
-            let all = space.queues().await?.into_iter();
-            Ok(all.map(tasks::counts).collect::<Vec<_>>())
+            let all: Vec<_> = space.queues().await?.iter().map(views::Queue::from).collect();
+            Ok(json!(all).to_string())
         }))
     }
 
+    /// The call returns a list of views as JSON.
     fn workers(&self) -> PyResult<Call> {
         let space = self.unsealed()?.clone();
         Ok(self.client.runtime.call(async move {
-            let all = space.workers().await?.into_iter();
-            let all = all.map(|worker| {
-                (
-                    worker.queue,
-                    worker.name,
-                    worker.host,
-                    worker.slots,
-                    worker.finished,
-                    worker.failed,
-                    worker.full_for,
-                    worker.memory,
-                )
-            });
-            Ok(all.collect::<Vec<_>>())
+            let all: Vec<_> = space.workers().await?.iter().map(views::Worker::from).collect();
+            Ok(json!(all).to_string())
         }))
     }
 }

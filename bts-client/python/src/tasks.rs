@@ -1,27 +1,28 @@
 //! Task queues, and the handles of their tasks.
 
-use std::collections::BTreeMap;
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use bts_client::Error;
 use bts_client::tasks::{
-    self, Check, Files, Finished, LogPart, PendingReason, Push, QueueInfo, Receipt, Resume,
-    StateCounts, TaskInfo, TaskState, Tasks,
+    self, Finished, LogPart, PendingReason, Push, Receipt, Resume, TaskInfo, TaskState, Tasks,
 };
-use bts_client::{Effect, Field, PublicKey};
+use bts_client::{Effect, Error, Field, PublicKey, views};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use pyo3::types::PyDict;
+use serde_json::json;
 
 use crate::call::Call;
 use crate::client::Client;
 use crate::convert::{ClaimTtl, Seconds, Value};
 use crate::errors::Failure;
-use crate::events;
 use crate::feed::Feed;
 use crate::map::Map;
-use crate::outcome::{Errors, as_json, errors_of};
+use crate::options::Keywords;
+use crate::outcome::{Item, as_json, item};
 use crate::pool::Worker;
+use crate::{events, records};
 
 #[pyclass(frozen, module = "bts._native")]
 #[derive(Clone)]
@@ -37,11 +38,14 @@ pub(crate) struct Handle {
     pub(crate) task: tasks::Handle<Field>,
 }
 
-/// The input files of tasks, their output files, and the directory to which these names are
-/// relative.
-type FileNames = (Vec<String>, Vec<String>, PathBuf);
-/// The result of a task, or else why there is none.
-type ResultOrErrors = (Option<Value>, Option<Errors>);
+/// An item of `Queue.results`.
+#[derive(IntoPyObject)]
+struct FinishedTask {
+    id: String,
+    task: Value,
+    outcome: Item,
+    verdict: Option<String>,
+}
 
 /// Returns a call that runs `$body` with a clone of the queue or the handle.
 macro_rules! call {
@@ -54,120 +58,27 @@ macro_rules! call {
 #[pymethods]
 impl Queue {
     /// The call returns the handle of each task.
+    #[pyo3(signature = (values, after, **options))]
     fn push_all(
         &self,
         values: Vec<Value>,
-        id: Option<String>,
-        delay: Seconds,
-        priority: &str,
         after: Vec<PyRef<'_, Handle>>,
-        names: (Vec<String>, Vec<String>, Vec<String>),
+        options: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Call> {
-        let Ok(priority) = serde_json::from_value(priority.into()) else {
-            return Err(PyValueError::new_err(format!(
-                "the priority must be \"low\", \"normal\" or \"high\", not {priority:?}"
-            )));
-        };
-        let mut options = Push::default().delay(delay.0).priority(priority);
-        if let Some(id) = id {
-            options = options.id(id);
-        }
-        let (sent, returned, optional) = names;
-        options = sent.into_iter().fold(options, Push::sending);
-        options = returned.into_iter().fold(options, Push::returning);
-        options = optional.into_iter().fold(options, Push::returning_optional);
-        let options = options.after(after.iter().map(|handle| &handle.task));
+        let options = Keywords(options);
+        let push = options.schedule()?.push();
+        let push = push.after(after.iter().map(|handle| &handle.task));
+        let names = [Push::sending, Push::returning, Push::returning_optional];
+        let push = options.with_names(push, names)?;
+        let tasks = options.needs()?.apply(self.tasks.clone());
         let values: Vec<_> = values.into_iter().map(|value| value.0).collect();
         Ok(call!(self, |queue| {
-            let tasks = queue.tasks.push_all_with(values, options).await?;
+            let tasks = tasks.push_all_with(values, push).await?;
             tasks
                 .into_iter()
                 .map(|task| queue.handle(task))
                 .collect::<Vec<_>>()
         }))
-    }
-
-    fn checked(
-        &self,
-        attesters: Vec<String>,
-        agree: Option<usize>,
-        deadline: Option<Seconds>,
-    ) -> Result<Self, Failure> {
-        let check = Check::by(self.client.keys_of(&attesters)?);
-        let check = check
-            .agree(agree)
-            .deadline(deadline.map(|deadline| deadline.0));
-        Ok(Self {
-            tasks: self.tasks.clone().checked(check)?,
-            ..self.clone()
-        })
-    }
-
-    fn with_files(
-        &self,
-        names: FileNames,
-        optional: Vec<String>,
-        results: Option<PathBuf>,
-        overwrite: bool,
-    ) -> Self {
-        let mut files = files_of(names);
-        for name in &optional {
-            files = files.returning_optional(name);
-        }
-        if let Some(directory) = results {
-            files = files.results(directory);
-        }
-        if overwrite {
-            files = files.overwriting();
-        }
-        Self {
-            tasks: self.tasks.clone().with_files(files),
-            ..self.clone()
-        }
-    }
-
-    fn with_command(&self, command: Option<&str>, program: Option<PathBuf>) -> Self {
-        let mut queue = self.clone();
-        if let Some(command) = command {
-            queue.tasks = queue.tasks.command(command);
-        }
-        if let Some(program) = program {
-            queue.tasks = queue.tasks.program(program);
-        }
-        queue
-    }
-
-    fn with_clients(
-        &self,
-        workers: Option<Vec<String>>,
-        trust: Option<Vec<String>>,
-    ) -> PyResult<Self> {
-        let mut queue = self.clone();
-        if let Some(clients) = workers {
-            queue.tasks = queue.tasks.with_workers(self.client.keys_of(&clients)?);
-        }
-        if let Some(clients) = trust {
-            queue.tasks = queue.tasks.trust(self.client.keys_of(&clients)?);
-        }
-        Ok(queue)
-    }
-
-    fn allow_any_worker(&self) -> Self {
-        Self {
-            tasks: self.tasks.clone().allow_any_worker(),
-            ..self.clone()
-        }
-    }
-
-    fn with_needs(&self, cores: Option<usize>, memory: Option<u64>) -> Self {
-        let mut queue = self.clone();
-        if let Some(cores) = cores {
-            queue.tasks = queue.tasks.cores(cores);
-        }
-        if let Some(bytes) = memory {
-            queue.tasks = queue.tasks.memory(bytes);
-        }
-        queue
     }
 
     fn ephemeral(&self, ttl: Option<ClaimTtl>) -> Call {
@@ -218,73 +129,37 @@ impl Queue {
         call!(self, |queue| queue.tasks.remove_job(&name).await?)
     }
 
-    /// Starts a worker. `calls_max` is the number of inputs after which a child is replaced. With
-    /// `only_for`, the worker runs only the calls of that feed.
-    #[expect(
-        clippy::too_many_arguments,
-        reason = "these are the keywords of the Python method"
-    )]
-    #[pyo3(signature = (slots, until_empty, idle_timeout, grace, claim_ttl, results_max, calls_max, files_from_anybody=false, only_for=None, memory=None))]
+    /// Starts a worker. The keyword `calls_max` is the number of inputs after which a child is
+    /// replaced. With `only_for`, the worker runs only the calls of that feed.
+    #[pyo3(signature = (only_for=None, **options))]
     fn work(
         &self,
         py: Python<'_>,
-        slots: Option<usize>,
-        until_empty: bool,
-        idle_timeout: Option<Seconds>,
-        grace: Option<Seconds>,
-        claim_ttl: Option<ClaimTtl>,
-        results_max: Option<u64>,
-        calls_max: Option<usize>,
-        files_from_anybody: bool,
         only_for: Option<&Feed>,
-        memory: Option<u64>,
+        options: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Worker> {
         events::follow_logger(py)?;
-        let mut worker = match only_for {
+        let worker = match only_for {
             Some(feed) => feed.worker(&self.tasks).ok_or_else(|| {
                 PyValueError::new_err("start the worker before you read the outcomes")
             })?,
             None => self.tasks.worker(),
         };
-        if until_empty {
-            worker = worker.until_empty();
-        }
-        if files_from_anybody {
-            worker = worker.files_from_anybody();
-        }
-        if let Some(timeout) = idle_timeout {
-            worker = worker.idle_timeout(timeout.0);
-        }
-        if let Some(grace) = grace {
-            worker = worker.grace(grace.0);
-        }
-        if let Some(ttl) = claim_ttl {
-            worker = worker.claim_ttl(ttl.0);
-        }
-        if let Some(results) = results_max {
-            worker = worker.results_max(results);
-        }
-        if let Some(bytes) = memory {
-            worker = worker.memory(bytes);
-        }
+        let options = Keywords(options);
+        let working = options.working()?;
         let Client { runtime, client } = self.client.clone();
-        let slots = slots.unwrap_or_else(crate::processors).max(1);
-        let calls_max = calls_max.unwrap_or(usize::MAX).max(1);
+        let slots = (working.slots).map_or_else(crate::processors, NonZeroUsize::get);
+        let calls_max = options.get("calls_max")?.unwrap_or(usize::MAX).max(1);
+        let worker = working.apply(worker);
         Ok(Worker::start(runtime, client, worker, slots, calls_max))
     }
 
-    /// Each item of the stream has an id, a task, its result or its errors, and its verdict.
     fn results(&self, follow: bool) -> Call {
-        let show = |finished: Finished<Field, Field>| {
-            let (id, task, verdict) = (
-                finished.id,
-                Value(finished.task),
-                as_json(finished.verdict.as_ref()),
-            );
-            match finished.result {
-                Ok(result) => (id, task, Some(Value(result)), None, verdict),
-                Err(failed) => (id, task, None, Some(errors_of(failed)), verdict),
-            }
+        let show = |finished: Finished<Field, Field>| FinishedTask {
+            id: finished.id,
+            task: Value(finished.task),
+            outcome: item(finished.result),
+            verdict: as_json(finished.verdict.as_ref()),
         };
         call!(self, |queue| {
             let results = if follow {
@@ -314,8 +189,11 @@ impl Queue {
         }))
     }
 
+    /// The call returns the view as JSON.
     fn counts(&self) -> Call {
-        call!(self, |queue| counts(queue.tasks.info().await?))
+        call!(self, |queue| {
+            json!(views::Queue::from(&queue.tasks.info().await?)).to_string()
+        })
     }
 
     fn pending_reasons(&self) -> Call {
@@ -342,6 +220,29 @@ impl Queue {
 }
 
 impl Queue {
+    /// Returns the queue with the settings of `Space.queue`.
+    pub(crate) fn with(mut self, options: &Keywords<'_, '_>) -> Result<Self, Failure> {
+        let keys_of = |names: &[String]| Ok::<_, Failure>(self.client.keys_of(names)?);
+        let mut tasks = options.limits()?.apply(self.tasks);
+        tasks = options.retention()?.apply(tasks);
+        tasks = options.needs()?.apply(tasks);
+        tasks = options.signers()?.apply(tasks, keys_of)?;
+        if options.is_set("allows_any_worker")? {
+            tasks = tasks.allow_any_worker();
+        }
+        if let Some(submitters) = options.get::<Vec<String>>("trust")? {
+            tasks = tasks.trust(keys_of(&submitters)?);
+        }
+        if let Some(command) = options.get::<String>("command")? {
+            tasks = tasks.command(command);
+        }
+        if let Some(program) = options.get::<PathBuf>("program")? {
+            tasks = tasks.program(program);
+        }
+        self.tasks = tasks.with_files(options.files()?);
+        Ok(self)
+    }
+
     fn handle(&self, task: tasks::Handle<Field>) -> Handle {
         let client = self.client.clone();
         Handle { client, task }
@@ -380,19 +281,15 @@ impl Handle {
         ))
     }
 
-    /// Each item of the stream has the fields of `bts.LogPart`.
     fn logs(&self, follow: bool) -> Call {
         call!(self, |handle| {
             let client = handle.client;
             let runtime = client.runtime;
-            let show = move |part: LogPart| {
-                let text = String::from_utf8_lossy(&part.bytes).into_owned();
-                (
-                    client.name_of(part.worker),
-                    part.attempt,
-                    part.omitted,
-                    text,
-                )
+            let show = move |part: LogPart| records::LogPart {
+                worker: client.name_of(part.worker),
+                attempt: part.attempt,
+                omitted: part.omitted,
+                text: String::from_utf8_lossy(&part.bytes).into_owned(),
             };
             runtime.stream(handle.task.logs(follow).await?.map_ok(show))
         })
@@ -421,14 +318,15 @@ impl Handle {
 /// Verifies a receipt against the attesters' public keys in hexadecimal. Returns the keys that
 /// signed the receipt. `scope` is JSON.
 #[pyfunction]
+#[pyo3(signature = (receipt, attesters, agree, task, output, scope, **files))]
 pub(crate) fn verify(
     receipt: &[u8],
     attesters: Vec<String>,
     agree: Option<usize>,
     task: Value,
     output: Option<Value>,
-    files: FileNames,
     scope: &str,
+    files: Option<&Bound<'_, PyDict>>,
 ) -> Result<Vec<String>, Failure> {
     let key_of = |text: &String| {
         let invalid =
@@ -436,7 +334,7 @@ pub(crate) fn verify(
         text.parse::<PublicKey>().map_err(|_| invalid())
     };
     let keys = attesters.iter().map(key_of).collect::<PyResult<Vec<_>>>()?;
-    let files = files_of(files);
+    let files = Keywords(files).files()?;
     let verify = |receipt: Receipt| match &output {
         Some(output) => receipt.verify_with_files(&keys, agree, &task.0, &output.0, &files),
         None => receipt.verify_returned(&keys, agree, &task.0, &files),
@@ -453,17 +351,6 @@ pub(crate) fn verify(
     Ok(signers.map(|signer| signer.0).collect())
 }
 
-fn files_of((sent, returned, directory): FileNames) -> Files {
-    let files = sent
-        .iter()
-        .fold(Files::default().within(directory), |files, path| {
-            files.sending(path)
-        });
-    returned
-        .iter()
-        .fold(files, |files, path| files.returning(path))
-}
-
 fn sentences(pending_reasons: Vec<PendingReason>) -> Vec<String> {
     pending_reasons
         .iter()
@@ -471,36 +358,16 @@ fn sentences(pending_reasons: Vec<PendingReason>) -> Vec<String> {
         .collect()
 }
 
-fn ended(result: Result<Field, Error>) -> Result<ResultOrErrors, Failure> {
+fn ended(result: Result<Field, Error>) -> Result<Item, Failure> {
     match result {
-        Ok(result) => Ok((Some(Value(result)), None)),
-        Err(Error::TaskFailed { failed, .. }) => Ok((None, Some(errors_of(failed)))),
-        Err(error) => Err(error.into()),
+        Err(Error::TaskFailed { failed, .. }) => Ok(item(Err(failed))),
+        other => Ok(item(Ok(other?))),
     }
-}
-
-/// The name of a queue, and the numbers of its workers, its tasks in each state, its evicted
-/// results, and the tasks of each job.
-type Counts = (String, u64, Vec<u64>, u64, BTreeMap<String, Vec<u64>>);
-
-pub(crate) fn counts(info: QueueInfo) -> Counts {
-    let numbers = |tasks: StateCounts| Vec::from(TaskState::ALL.map(|state| tasks.count(state)));
-    let jobs = info
-        .jobs
-        .into_iter()
-        .map(|(name, tasks)| (name, numbers(tasks)));
-    (
-        info.name,
-        info.workers,
-        numbers(info.tasks),
-        info.dropped,
-        jobs.collect(),
-    )
 }
 
 /// Returns the input of a task, and the fields of `bts.TaskInfo` as JSON.
 fn describe(client: &Client, mut info: TaskInfo) -> (Option<Value>, String) {
     let input = info.input.take().map(Value);
-    let fields = info.to_json(|key| client.name_of(key).into());
-    (input, fields.to_string())
+    let view = views::Task::of(&info, |key| client.name_of(key));
+    (input, json!(view).to_string())
 }

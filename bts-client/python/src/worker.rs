@@ -100,7 +100,7 @@ impl TupleWorker {
         let ended = Arc::clone(&self.ended);
         self.client.runtime.call(async move {
             let worked = ended.wait().await.clone()?;
-            Ok((worked.finished, worked.failed, worked.lost))
+            Ok(crate::records::Worked::from(worked))
         })
     }
 

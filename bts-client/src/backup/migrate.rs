@@ -27,6 +27,7 @@ pub struct Migrated {
     pub held: BTreeMap<String, u64>,
 }
 
+#[expect(clippy::missing_errors_doc, reason = "it is not part of the API")]
 impl Migration {
     pub fn begin(path: &Path) -> Result<Self, BackupError> {
         let scratch = Scratch::beside(path)?;

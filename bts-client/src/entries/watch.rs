@@ -18,11 +18,26 @@ const ACKNOWLEDGED_AT_ONCE: usize = 64;
 
 /// The events that a watch reports besides new tuples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct WatchOptions {
     /// First report the tuples that already exist, as [`Event::Written`](crate::Event::Written).
     pub existing: bool,
     /// Also report [`Event::Taken`](crate::Event::Taken).
     pub taken: bool,
+}
+
+impl WatchOptions {
+    /// Sets whether the watch first reports the tuples that already exist.
+    #[must_use]
+    pub fn existing(self, existing: bool) -> Self {
+        Self { existing, ..self }
+    }
+
+    /// Sets whether the watch reports taken tuples.
+    #[must_use]
+    pub fn taken(self, taken: bool) -> Self {
+        Self { taken, ..self }
+    }
 }
 
 /// An event of a [`Watch`].

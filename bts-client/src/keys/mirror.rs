@@ -10,8 +10,10 @@ use crate::tuple::Field;
 
 /// An item of [`Space::watch_keys`](crate::Space::watch_keys).
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum KeyEvent<T> {
     /// A key has this value. The renewal of a [held](super::Key::hold) key causes no event.
+    #[non_exhaustive]
     Set {
         /// The full name of the key, including the prefix.
         name: String,
@@ -23,6 +25,7 @@ pub enum KeyEvent<T> {
         author: Option<PublicKey>,
     },
     /// A key that the stream has reported was deleted, or has expired.
+    #[non_exhaustive]
     Deleted {
         /// The full name of the key, including the prefix.
         name: String,

@@ -32,10 +32,7 @@ async fn claimed_tuple_is_hidden_until_it_returns() -> Outcome {
         take: both,
     };
     of_alice.with_access(access).out(("job", 1)).await?;
-    let options = WatchOptions {
-        existing: false,
-        taken: true,
-    };
+    let options = WatchOptions::default().taken(true);
     let mut events = of_alice.watch_with(job.clone(), options).await?;
 
     let claim = of_bob.claim((&job).with_author()).await?;

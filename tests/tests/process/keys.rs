@@ -117,8 +117,9 @@ async fn watch_of_a_prefix_recovers_from_missed_events() -> Result<(), Error> {
         let next = tokio::time::timeout(TIMEOUT, events.next()).await;
         match next.expect("an event").expect("it has no end")? {
             KeyEvent::Set { name, value, .. } => drop(copy.insert(name, value)),
-            KeyEvent::Deleted { name } => assert!(copy.remove(&name).is_some()),
+            KeyEvent::Deleted { name, .. } => assert!(copy.remove(&name).is_some()),
             KeyEvent::Synced => listings += 1,
+ other => panic!("{other:?}"),
         }
     }
     Ok(())
@@ -137,10 +138,7 @@ async fn watch_of_a_slow_reader_delivers_each_event_once_across_restarts() -> Re
         results((batch * BATCH..(batch + 1) * BATCH).map(out).collect()).await
     };
     write(0).await?;
-    let options = WatchOptions {
-        existing: true,
-        taken: true,
-    };
+    let options = WatchOptions::default().existing(true).taken(true);
     let mut events = space.watch_with(template!["done", ?u64], options).await?;
     let mut expected: BTreeSet<_> = (0..4 * BATCH).map(|number| (number, false)).collect();
     for (batch, replica) in [(1, 0), (2, 2), (3, 3)] {

@@ -136,10 +136,7 @@ async fn large_value_survives_a_closing_taker() -> Outcome {
             .await
             .is_err()
     );
-    let taken = WatchOptions {
-        existing: false,
-        taken: true,
-    };
+    let taken = WatchOptions::default().taken(true);
     let (mut events, space) = (
         files(&writer)
             .raw()

@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 
 use bts_client::keys::{KeyInfo, LockInfo};
 use bts_client::text::escape;
+use bts_client::views::Author;
 use bts_client::{Client, PublicKey, Space, SpaceInfo};
 use indicatif::HumanBytes;
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::authors::{self, short_name};
+use crate::authors::short_name;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::output::table::table;
@@ -30,7 +33,7 @@ pub(crate) async fn spaces(client: &Client, output: &Output) -> Result<Exit, Fai
     };
     let titles = ["SPACE", "TUPLES", "KEYS", "SIZE", "CHARGED TO"];
     let exit = print(output, &spaces, titles, row, |space| {
-        space_json(client, space)
+        json!(space_view(client, space))
     })?;
     let files = client.file_usage().await?;
     if !files.clients.is_empty() && !output.json {
@@ -66,7 +69,7 @@ pub(crate) async fn keys(
 ) -> Result<Exit, Failure> {
     let keys = space.keys(prefix).await?;
     if output.json {
-        let keys: Value = keys.iter().map(|key| key_json(client, key)).collect();
+        let keys: Value = keys.iter().map(|key| json!(key_view(client, key))).collect();
         output.line(&keys.to_string())?
     } else {
         // Only names, so that scripts can pass them on.
@@ -92,7 +95,7 @@ pub(crate) async fn locks(
         &space.locks().await?,
         ["LOCK", "KIND", "HOLDER"],
         row,
-        |lock| lock_json(client, lock),
+        |lock| json!(lock_view(client, lock)),
     )
 }
 
@@ -111,25 +114,65 @@ fn print<T, const N: usize>(
     Ok(Exit::Done)
 }
 
-pub(crate) fn space_json(client: &Client, space: &SpaceInfo) -> Value {
-    let clients = space
-        .clients
-        .iter()
-        .map(|(key, bytes)| json!({ "client": authors::json(client, *key), "bytes": bytes }));
-    json!({
-        "name": space.name,
-        "tuples": space.tuples,
-        "keys": space.keys,
-        "bytes": space.bytes,
-        "clients": clients.collect::<Value>(),
-    })
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Space")]
+pub(crate) struct SpaceView {
+    name: String,
+    tuples: u64,
+    keys: u64,
+    bytes: u64,
+    clients: Vec<Usage>,
 }
 
-pub(crate) fn key_json(client: &Client, key: &KeyInfo) -> Value {
-    let author = key.author.map(|author| authors::json(client, author));
-    json!({ "name": key.name, "version": key.version, "author": author })
+#[derive(Serialize, JsonSchema)]
+struct Usage {
+    client: Author,
+    bytes: u64,
 }
 
-pub(crate) fn lock_json(client: &Client, lock: &LockInfo) -> Value {
-    json!({ "name": lock.name, "kind": lock.kind.name(), "holder": authors::json(client, lock.holder) })
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "KeyName")]
+pub(crate) struct KeyView {
+    name: String,
+    version: u64,
+    author: Option<Author>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Lock")]
+pub(crate) struct LockView {
+    name: String,
+    /// `exclusive`, `shared`, `semaphore` or `election`.
+    kind: &'static str,
+    holder: Author,
+}
+
+pub(crate) fn space_view(client: &Client, space: &SpaceInfo) -> SpaceView {
+    let usage = |(key, bytes): (&PublicKey, &u64)| Usage {
+        client: Author::of(client, *key),
+        bytes: *bytes,
+    };
+    SpaceView {
+        name: space.name.clone(),
+        tuples: space.tuples,
+        keys: space.keys,
+        bytes: space.bytes,
+        clients: space.clients.iter().map(usage).collect(),
+    }
+}
+
+pub(crate) fn key_view(client: &Client, key: &KeyInfo) -> KeyView {
+    KeyView {
+        name: key.name.clone(),
+        version: key.version,
+        author: key.author.map(|author| Author::of(client, author)),
+    }
+}
+
+pub(crate) fn lock_view(client: &Client, lock: &LockInfo) -> LockView {
+    LockView {
+        name: lock.name.clone(),
+        kind: lock.kind.name(),
+        holder: Author::of(client, lock.holder),
+    }
 }

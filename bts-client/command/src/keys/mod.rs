@@ -8,6 +8,9 @@ use bts_client::text::escape_json;
 use bts_client::text::json::field_value;
 use bts_client::{Authored, Client, Field, Space};
 use clap::Subcommand;
+use bts_client::views::{self, Author};
+use schemars::JsonSchema;
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use self::hold::HeldValue;
@@ -268,34 +271,52 @@ async fn leader(space: &Space, name: &str, follow: bool, output: &Output) -> Res
 
 fn event_line(client: &Client, output: &Output, event: &KeyEvent<Field>) -> String {
     if output.json {
-        return escape_json(&event_json(client, event).to_string());
+        return escape_json(&json!(event_view(client, event)).to_string());
     }
     match event {
         KeyEvent::Set { name, value, .. } => {
             format!("set {name:?} {}", output.show_value(Some(value)))
         }
-        KeyEvent::Deleted { name } => format!("deleted {name:?}"),
+        KeyEvent::Deleted { name, .. } => format!("deleted {name:?}"),
         KeyEvent::Synced => "synced".into(),
+        other => format!("{other:?}"),
     }
 }
 
-/// Formats a key watch event as JSON, for `--json` and `bts serve`.
-pub(crate) fn event_json(client: &Client, event: &KeyEvent<Field>) -> Value {
+#[derive(Serialize, JsonSchema)]
+#[serde(tag = "event", rename_all = "lowercase")]
+#[schemars(rename = "KeyEvent")]
+pub(crate) enum KeyEventView {
+    Set {
+        name: String,
+        value: views::Field,
+        version: u64,
+        author: Option<Author>,
+    },
+    Deleted {
+        name: String,
+    },
+    Synced,
+}
+
+/// Describes a key watch event, for `--json` and `bts serve`.
+pub(crate) fn event_view(client: &Client, event: &KeyEvent<Field>) -> KeyEventView {
     match event {
         KeyEvent::Set {
             name,
             value,
             version,
             author,
-        } => json!({
-            "event": "set",
-            "name": name,
-            "value": field_value(value),
-            "version": version,
-            "author": author.map(|author| authors::json(client, author)),
-        }),
-        KeyEvent::Deleted { name } => json!({ "event": "deleted", "name": name }),
-        KeyEvent::Synced => json!({ "event": "synced" }),
+            ..
+        } => KeyEventView::Set {
+            name: name.clone(),
+            value: value.into(),
+            version: *version,
+            author: author.map(|author| Author::of(client, author)),
+        },
+        KeyEvent::Deleted { name, .. } => KeyEventView::Deleted { name: name.clone() },
+        KeyEvent::Synced => KeyEventView::Synced,
+        _ => unreachable!("the library of this release has no other events"),
     }
 }
 

@@ -1,20 +1,15 @@
 //! The command line of `bts tasks`.
 
 use std::ffi::OsString;
-use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bts_client::tasks::{Check, Files, Priority, Resume, TaskState, Tasks};
-use bts_client::{Client, Field, Lease, Space};
-use clap::builder::{PossibleValuesParser, TypedValueParser};
-use clap::{Args, Subcommand, value_parser};
-use serde::de::DeserializeOwned;
+use bts_client::tasks::{Files, Resume, TaskState};
+use clap::{Args, Subcommand};
 
 use super::wrapper::SandboxOptions;
-use crate::authors;
-use crate::exit::Failure;
-use crate::value::{seconds, seconds_or_zero, size};
+use crate::options::{Limits, Needs, Retention, Schedule, Signers, Working, one_of};
+use crate::value::seconds;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -252,11 +247,11 @@ pub(crate) struct MapOptions {
     #[command(flatten)]
     pub(super) saving: DownloadOptions,
     #[command(flatten)]
-    pub(super) needs: ResourceOptions,
+    pub(super) needs: Needs,
     #[command(flatten)]
     pub(super) limits: Limits,
     #[command(flatten)]
-    pub(super) checking: CheckOptions,
+    pub(super) signers: Signers,
     /// The program and its arguments, after `--`. The input replaces each {}
     #[arg(last = true, value_name = "PROGRAM")]
     pub(super) program: Vec<OsString>,
@@ -317,49 +312,16 @@ pub(crate) struct DebugOptions {
 pub(crate) struct WorkOptions {
     /// The name of the queue
     pub(super) queue: String,
-    /// Number of tasks to run concurrently. A task with --cores occupies several slots [default:
-    /// the number of processors]
-    #[arg(long, short = 'j', value_name = "NUMBER")]
-    pub(super) slots: Option<NonZeroUsize>,
-    /// Total memory available to tasks, such as 64G [default: the limit of the host, its container
-    /// and Slurm]
-    #[arg(long, value_name = "SIZE", value_parser = size)]
-    pub(super) memory: Option<u64>,
     /// Run only tasks that these clients or this client submitted, and accept their files. Each
     /// client is a name, a public key or a certificate file
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
     pub(super) trust: Vec<String>,
-    /// Accept tasks with files from all clients. Any client can then often execute its own code on
-    /// this host
-    #[arg(long, conflicts_with = "trust")]
-    pub(super) files_from_anybody: bool,
-    /// Exit when all tasks of the queue have finished, except for the runs of other attesters
-    #[arg(long)]
-    pub(super) until_empty: bool,
-    /// Exit after this time without a running or waiting task for this worker, even if other
-    /// workers are still busy
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
-    pub(super) idle_timeout: Option<Duration>,
-    /// Grace period for running tasks after Ctrl-C or SIGTERM
-    #[arg(long, value_name = "SECONDS", default_value = "25", value_parser = seconds_or_zero)]
-    pub(super) grace: Duration,
+    #[command(flatten)]
+    pub(super) working: Working,
     #[command(flatten)]
     pub(super) limits: Limits,
     #[command(flatten)]
-    pub(super) keep: RetentionOptions,
-    /// Approximate number of finished tasks without --keep-results that this client retains. The
-    /// oldest are evicted first [default: 100000]
-    #[arg(long, value_name = "NUMBER")]
-    pub(super) results_max: Option<u64>,
-    /// Visibility timeout, in whole seconds: if this worker stops responding, other workers get its
-    /// tasks after this time. Tasks may run longer
-    #[arg(
-        long,
-        value_name = "SECONDS",
-        default_value_t = Lease::TTL_DEFAULT.as_secs(),
-        value_parser = value_parser!(u64).range(Lease::TTL_MIN.as_secs()..=Lease::TTL_MAX.as_secs())
-    )]
-    pub(super) claim_ttl: u64,
+    pub(super) retention: Retention,
     /// The program and its arguments, after `--`. The task replaces each {}
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     pub(super) program: Vec<OsString>,
@@ -371,20 +333,8 @@ pub(crate) struct WorkOptions {
 pub(crate) struct PushOptions {
     /// The name of the queue
     pub(super) queue: String,
-    /// The task id, which acts as an idempotency key: while this client has a task with this id,
-    /// even a finished task, the push adds nothing. The input must be one line
-    #[arg(long)]
-    pub(super) id: Option<String>,
-    /// Delay the start of the tasks by this time
-    #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
-    pub(super) delay: Option<Duration>,
-    /// Workers take tasks by priority, and then roughly the oldest first
-    #[arg(long, default_value = "normal", value_parser = one_of::<Priority>(["low", "normal", "high"]))]
-    pub(super) priority: Priority,
-    /// A dependency in the same queue: the tasks wait until this task is done, and fail if it
-    /// fails. Can be repeated
-    #[arg(long, value_name = "ID")]
-    pub(super) after: Vec<String>,
+    #[command(flatten)]
+    pub(super) schedule: Schedule,
     /// Like --after, for all ids in a file, one per line, as `push` prints them
     #[arg(long, value_name = "FILE")]
     pub(super) after_file: Option<PathBuf>,
@@ -398,13 +348,13 @@ pub(crate) struct PushOptions {
     #[arg(long, value_name = "DIR")]
     pub(super) results: Option<PathBuf>,
     #[command(flatten)]
-    pub(super) needs: ResourceOptions,
+    pub(super) needs: Needs,
     #[command(flatten)]
     pub(super) limits: Limits,
     #[command(flatten)]
-    pub(super) keep: RetentionOptions,
+    pub(super) retention: Retention,
     #[command(flatten)]
-    pub(super) checking: CheckOptions,
+    pub(super) signers: Signers,
 }
 
 #[derive(Debug, Args)]
@@ -437,101 +387,10 @@ pub(crate) struct DownloadOptions {
     pub(super) overwrite: bool,
 }
 
-#[derive(Debug, Args)]
-pub(super) struct CheckOptions {
-    /// Allow only these clients and this client to run, cancel or remove the tasks. Every reader
-    /// verifies their signatures. Each client is a name, a public key or a certificate file
-    /// [default: all clients]
-    #[arg(
-        long,
-        value_name = "CLIENTS",
-        value_delimiter = ',',
-        conflicts_with = "attesters"
-    )]
-    workers: Vec<String>,
-    /// Run each task on each of these clients, and compare the results. Each attester is a name, a
-    /// public key or a certificate file
-    #[arg(long, value_name = "ATTESTERS", value_delimiter = ',')]
-    pub(super) attesters: Vec<String>,
-    /// Number of --attesters that must deliver identical bytes [default and minimum: a majority]
-    #[arg(long, value_name = "NUMBER", requires = "attesters")]
-    agree: Option<usize>,
-    /// Time after which a task without agreement is disputed [default: 604800, a week]
-    #[arg(long, value_name = "SECONDS", requires = "attesters", value_parser = seconds)]
-    deadline: Option<Duration>,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct ResourceOptions {
-    /// Number of worker slots that each task occupies
-    #[arg(long, value_name = "NUMBER", default_value = "1")]
-    cores: NonZeroUsize,
-    /// Memory that each task requires, such as 8G. Workers use it for scheduling, but do not
-    /// enforce it
-    #[arg(long, value_name = "SIZE", default_value = "0", hide_default_value = true, value_parser = size)]
-    memory: u64,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Limits {
-    /// Number of attempts, including the first [default: 3]
-    #[arg(long, value_name = "NUMBER")]
-    pub(crate) attempts: Option<NonZeroU32>,
-    /// Delay after the first failed attempt. It doubles after each further failure [default: 3]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
-    pub(crate) backoff: Option<Duration>,
-    /// Time after which an attempt is stopped, and counts as failed [default: none]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
-    pub(crate) time_limit: Option<Duration>,
-}
-
-#[derive(Debug, Args)]
-pub(super) struct RetentionOptions {
-    /// Retention time of finished tasks, which are then not evicted to free quota. With 0, only
-    /// failed tasks are kept [default: a day, or until a worker needs the quota]
-    #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
-    pub(super) keep_results: Option<Duration>,
-}
-
 impl Command {
     /// Returns whether the command handles Ctrl-C and SIGTERM itself.
     pub(crate) fn handles_interruption(&self) -> bool {
         matches!(self, Self::Work(_) | Self::Map(_))
-    }
-}
-
-impl Limits {
-    /// Returns the queue with these settings.
-    pub(crate) fn queue(
-        &self,
-        space: &Space,
-        name: &str,
-        keep_results: Option<Duration>,
-    ) -> Tasks<Field, Field> {
-        let mut queue = space.tasks(name);
-        if let Some(attempts) = self.attempts {
-            queue = queue.attempts(attempts.get());
-        }
-        if let Some(delay) = self.backoff {
-            queue = queue.backoff(delay);
-        }
-        if let Some(limit) = self.time_limit {
-            queue = queue.time_limit(limit);
-        }
-        if let Some(time) = keep_results {
-            queue = queue.keep_results(time);
-        }
-        queue
-    }
-}
-
-impl ResourceOptions {
-    pub(super) fn apply(&self, queue: Tasks<Field, Field>) -> Tasks<Field, Field> {
-        queue.cores(self.cores.get()).memory(self.memory)
-    }
-
-    pub(super) fn are_stated(&self) -> bool {
-        self.cores.get() > 1 || self.memory > 0
     }
 }
 
@@ -592,30 +451,4 @@ fn outputs(required: &[String], optional: &[String]) -> Files {
     let files = required.fold(Files::default(), Files::returning);
     let optional = optional.iter().map(String::as_str);
     optional.fold(files, Files::returning_optional)
-}
-
-impl CheckOptions {
-    /// Returns the queue with the workers or the attesters that the user has named.
-    pub(super) fn apply(
-        &self,
-        client: &Client,
-        queue: Tasks<Field, Field>,
-    ) -> Result<Tasks<Field, Field>, Failure> {
-        if !self.workers.is_empty() {
-            return Ok(queue.with_workers(authors::resolve_all(client, &self.workers)?));
-        }
-        if self.attesters.is_empty() {
-            return Ok(queue);
-        }
-        let check = Check::by(authors::resolve_all(client, &self.attesters)?);
-        Ok(queue.checked(check.agree(self.agree).deadline(self.deadline))?)
-    }
-}
-
-/// Parses one of these names, as serde does for HTTP.
-fn one_of<T: DeserializeOwned + Clone + Send + Sync + 'static>(
-    names: impl Into<PossibleValuesParser>,
-) -> impl TypedValueParser<Value = T> {
-    let parse = |name: String| serde_json::from_value(name.into());
-    names.into().try_map(parse)
 }

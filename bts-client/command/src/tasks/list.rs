@@ -1,12 +1,13 @@
 //! `bts tasks ls`: lists the queues, shows one queue, or lists its tasks in one state.
 
 use bts_client::Error;
+use bts_client::views;
 use bts_client::tasks::{QueueInfo, StateCounts, TaskInfo, TaskState, WorkerInfo};
 use bts_client::{Client, Space};
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 
-use super::json::{self, with_counts};
+use super::json;
 use super::terminal;
 use super::{Queue, print_dissents, print_evictions, print_hint, show};
 use crate::authors::short_name;
@@ -70,8 +71,9 @@ pub(super) async fn queue(
             tasks
                 .iter()
                 .map(|task| json::task(client, task))
-                .collect::<Value>()
+                .collect::<Vec<_>>()
         };
+        let workers: Vec<_> = workers.iter().map(views::Worker::from).collect();
         let mut object = counts_as_json(&info);
         object["details"] =
             json!({ "workers": workers, "running": all(&running), "failed": all(&failed) });
@@ -117,7 +119,7 @@ pub(super) async fn tasks(
     }
     let line = |task: TaskInfo| {
         if output.json {
-            json::task(client, &task).to_string()
+            json!(json::task(client, &task)).to_string()
         } else {
             task_row(client, &task).join("  ").trim_end().into()
         }
@@ -165,7 +167,9 @@ async fn print_pending_reasons(queue: &Queue, output: &Output) -> Result<(), Err
 }
 
 fn counts_as_json(queue: &QueueInfo) -> Value {
-    with_counts(json!({ "queue": queue.name }), queue)
+    let mut object = json::with(json!({ "queue": queue.name }), views::Queue::from(queue));
+    object.as_object_mut().map(|all| all.shift_remove("name"));
+    object
 }
 
 /// Formats a table below an empty line, if it has rows.

@@ -269,10 +269,10 @@ async fn note_absent_attesters(
     say: impl Fn(&str),
 ) -> ! {
     tokio::time::sleep(ESTIMATE_AFTER).await;
-    if !options.checking.attesters.is_empty()
+    if let Some(attesters) = &options.signers.attesters
         && let Ok(workers) = space.workers().await
     {
-        let keys = authors::resolve_all(client, &options.checking.attesters).unwrap_or_default();
+        let keys = authors::resolve_all(client, attesters).unwrap_or_default();
         let has_worker = |key: &_| {
             workers
                 .iter()
@@ -294,9 +294,8 @@ fn queue_of(
     options: &MapOptions,
     program: Option<&Program>,
 ) -> Result<Queue, Failure> {
-    let queue = options
-        .limits
-        .queue(space, &options.queue, options.keep_results);
+    let queue = options.limits.apply(space.tasks(&options.queue));
+    let queue = options.keep_results.into_iter().fold(queue, Queue::keep_results);
     let queue = options.needs.apply(queue);
     let queue = if options.null { queue } else { queue.lines() };
     let queue = super::with_command(queue, &options.program);
@@ -306,7 +305,8 @@ fn queue_of(
     if let Some(program) = program.filter(|program| program.path.is_absolute()) {
         files = files.protecting(&program.path);
     }
-    options.checking.apply(client, queue.with_files(files))
+    let keys_of = |names: &[String]| authors::resolve_all(client, names);
+    options.signers.apply(queue.with_files(files), keys_of)
 }
 
 impl Printer {

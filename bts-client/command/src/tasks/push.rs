@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::args::PushOptions;
 use super::{Queue, lines, print_hint};
+use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -20,8 +21,8 @@ pub(super) async fn run(
     options: &PushOptions,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
-    let queue = options.needs.apply(queue);
+    let queue = options.limits.apply(space.tasks(&options.queue));
+    let queue = options.needs.apply(options.retention.apply(queue));
     let queue = if options.null { queue } else { queue.lines() };
     let files = options
         .results
@@ -29,7 +30,8 @@ pub(super) async fn run(
         .fold(options.files.files(), Files::results);
     let overlaps = files.overlaps()?;
     let queue = queue.with_files(files);
-    let (queue, push) = (options.checking.apply(client, queue)?, push_of(options)?);
+    let keys_of = |names: &[String]| authors::resolve_all(client, names);
+    let (queue, push) = (options.signers.apply(queue, keys_of)?, push_of(options)?);
     let pushing = push_lines(&queue, push, overlaps, options, output);
     let ((), pushed) = tokio::join!(biased; print_hint(&queue, output), pushing);
     pushed
@@ -43,7 +45,7 @@ async fn push_lines(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let (mut lines, reading) = lines::read(options.null, output);
-    if options.id.is_some() {
+    if options.schedule.id.is_some() {
         let first: Vec<_> = lines.take(2).collect().await;
         reading.check()?;
         if first.len() != 1 {
@@ -89,16 +91,13 @@ async fn warn_if_too_large(task: &Handle<Field>, output: &Output) {
 }
 
 fn push_of(options: &PushOptions) -> Result<Push, Failure> {
-    let mut push = Push::default()
-        .priority(options.priority)
-        .delay(options.delay.unwrap_or_default())
-        .after(&options.after);
+    let mut push = options.schedule.push();
     if let Some(path) = &options.after_file {
         let ids =
             std::fs::read_to_string(path).map_err(|error| Failure::cannot("read", path, error))?;
         push = push.after(ids.split_whitespace());
     }
-    Ok(options.id.iter().fold(push, Push::id))
+    Ok(push)
 }
 
 /// Adds the number of tasks that were already pushed to an error.

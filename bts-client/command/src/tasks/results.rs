@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
+use bts_client::views::Outcome;
 use bts_client::tasks::{Ended, Failed, FailureReason, Files, Finished, Verdict};
 use bts_client::text::escape_json;
 use bts_client::text::json::field_value;
@@ -13,7 +14,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
 use super::args::WaitOptions;
-use super::json::with_result;
+use super::json::with;
 use super::pending::PendingReporter;
 use super::{Queue, print_evictions, print_hint, terminal};
 use crate::exit::{Exit, Failure};
@@ -235,6 +236,6 @@ pub(super) fn printed(
 }
 
 fn json_line(first: Value, result: &Result<Field, Failed>, verdict: Option<&Verdict>) -> Vec<u8> {
-    let line = with_result(first, result, verdict).to_string();
+    let line = with(first, Outcome::of(result, verdict)).to_string();
     (escape_json(&line) + "\n").into_bytes()
 }

@@ -29,7 +29,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let task = queue.task(id).info().await?;
     if output.json {
-        output.line(&json::task(client, &task).to_string())?;
+        output.line(&serde_json::json!(json::task(client, &task)).to_string())?;
         return Ok(Exit::Done);
     }
     let mut rows = rows(client, &task, SystemTime::now());

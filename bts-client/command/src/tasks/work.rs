@@ -4,12 +4,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::{Attempt, Outcome, Runner, Worked, Worker};
+use bts_client::tasks::{Attempt, Outcome, Runner, Worked};
 use bts_client::{Client, Field, Space};
 use bts_link::telemetry::diagnostics::{self, FLUSH_TIMEOUT};
 use serde_json::json;
 
-use super::Queue;
 use super::args::WorkOptions;
 use super::program::Program;
 use super::terminal::{self, counted};
@@ -44,8 +43,8 @@ pub(super) async fn run(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::listen_as_worker();
-    let mut queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
-    queue = super::with_command(queue, &options.program);
+    let queue = options.limits.apply(space.tasks(&options.queue));
+    let mut queue = super::with_command(options.retention.apply(queue), &options.program);
     printer::set_bar(terminal::progress_bar(
         queue.name(),
         "{spinner} {prefix}: {wide_msg}",
@@ -78,11 +77,12 @@ pub(super) async fn run(
         queue = queue.trust(authors::resolve_all(client, &options.trust)?);
     }
     printer::set_bar_message("waiting for tasks");
-    let worker = worker(&queue, options);
+    let worker = options.working.apply(queue.worker());
+    let grace = options.working.grace.map(Duration::from).unwrap_or_default();
     let stopper = worker.stopper();
     let worked = tokio::select! {
         never = watch_cluster(client, say) => never,
-        never = signals.stop_worker(stopper, options.grace, ("tasks", "queue"), output) => never,
+        never = signals.stop_worker(stopper, grace, ("tasks", "queue"), output) => never,
         worked = worker.run_with(move |_| runner.clone()) => worked,
     };
     printer::clear_bar();
@@ -135,30 +135,6 @@ pub(crate) async fn watch_cluster(client: &Client, say: impl Fn(&str)) -> ! {
             std::future::pending::<()>().await;
         }
     }
-}
-
-fn worker(queue: &Queue, options: &WorkOptions) -> Worker<Field, Field> {
-    let claim_ttl = Duration::from_secs(options.claim_ttl);
-    let mut worker = queue.worker().grace(options.grace).claim_ttl(claim_ttl);
-    if let Some(slots) = options.slots {
-        worker = worker.slots(slots.get());
-    }
-    if let Some(bytes) = options.memory {
-        worker = worker.memory(bytes);
-    }
-    if let Some(results) = options.results_max {
-        worker = worker.results_max(results);
-    }
-    if let Some(timeout) = options.idle_timeout {
-        worker = worker.idle_timeout(timeout);
-    }
-    if options.files_from_anybody {
-        worker = worker.files_from_anybody();
-    }
-    if options.until_empty {
-        worker = worker.until_empty();
-    }
-    worker
 }
 
 fn summary(name: &str, noun: &str, worked: Worked, as_json: bool) -> String {

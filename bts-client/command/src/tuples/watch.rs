@@ -12,10 +12,7 @@ pub(crate) async fn run<M: Mode>(
     watch: &Watch,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let options = WatchOptions {
-        existing: watch.existing,
-        taken: watch.taken,
-    };
+    let options = WatchOptions::default().existing(watch.existing).taken(watch.taken);
     let events = space
         .watch_with(watch.template.clone().with_author(), options)
         .await?;

@@ -13,7 +13,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::process::run::Observer;
 use crate::process::signals::Signals;
-use crate::tasks::args::Limits;
+use crate::options::Limits;
 use crate::tasks::work::{print_summary, watch_cluster};
 use crate::value::{Ttl, seconds, seconds_or_zero};
 
@@ -96,10 +96,10 @@ impl WorkOptions {
             worker = worker.attempts(attempts.get());
         }
         if let Some(backoff) = self.limits.backoff {
-            worker = worker.backoff(backoff);
+            worker = worker.backoff(backoff.0);
         }
         if let Some(limit) = self.limits.time_limit {
-            worker = worker.time_limit(limit);
+            worker = worker.time_limit(limit.0);
         }
         if self.until_empty {
             worker = worker.until_empty();

@@ -31,6 +31,7 @@ const FIRST_LOOKBACK_MS: u64 = 1000;
 /// `id_prefix`. Do not search on each keystroke, because the replicas keep only 16 indexes for the
 /// tasks of a space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TaskFilter {
     /// Only the tasks in this state.
     pub state: Option<TaskState>,
@@ -62,7 +63,7 @@ impl<T, R> Tasks<T, R> {
     /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let queue = space.tasks::<u64, u64>("squares");
     /// queue.push_all([1, 2, 3]).await?;
-    /// let waiting = TaskFilter { state: Some(TaskState::Waiting), ..TaskFilter::default() };
+    /// let waiting = TaskFilter::in_state(TaskState::Waiting);
     /// let first = queue.page(&waiting, None, 2).await?;
     /// let second = queue.page(&waiting, first.next, 2).await?;
     /// assert_eq!((first.items.len(), second.items.len(), second.next), (2, 1, None));
@@ -151,6 +152,14 @@ async fn latest(
 }
 
 impl TaskFilter {
+    /// Returns the filter for the tasks in this state. Assign further conditions to its fields.
+    pub fn in_state(state: impl Into<Option<TaskState>>) -> Self {
+        Self {
+            state: state.into(),
+            ..Self::default()
+        }
+    }
+
     /// Returns the templates for ordinary tasks and for checked tasks.
     fn templates(&self, queue: &Queue) -> [Template; 2] {
         let mut ordinary = queue.tasks([]);

@@ -15,6 +15,7 @@ use crate::error::Error;
 use crate::space::Space;
 use crate::tasks::checked::{self, Check};
 use crate::tasks::inspect::found::Target;
+use crate::tasks::inspect::info::TaskInfo;
 use crate::tasks::local::files::Files;
 use crate::tasks::ordinary::Heartbeat;
 use crate::tasks::record::short_hash;
@@ -312,6 +313,19 @@ impl<T, R> Tasks<T, R> {
     pub fn only_checked(mut self) -> Self {
         self.is_only_checked = true;
         self
+    }
+
+    /// Returns whether the policy and the task let this client retry or cancel the task.
+    #[doc(hidden)]
+    pub fn may_change(&self, task: &TaskInfo) -> bool {
+        let (me, entries) = (self.queue.me(), self.queue.entries());
+        let is_named = match (&task.verdict, &task.workers) {
+            (Some(_), _) => task.submitter == me,
+            (None, workers) => workers.as_ref().is_none_or(|named| named.contains(&me)),
+        };
+        let cluster = entries.shared.cluster();
+        let policy = cluster.configuration().policy();
+        is_named && policy.may_take(&me, &entries.name, None) && policy.may_insert(&me, &entries.name)
     }
 
     /// Returns the name of the queue.

@@ -17,6 +17,7 @@ use crate::tasks::store::Queue;
 /// The answers to a [checked](crate::tasks::Tasks::checked) task so far. `Display` lists the
 /// attesters grouped by stance.
 #[derive(Clone, Debug, PartialEq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Verdict {
     /// How many attesters must agree.
@@ -30,15 +31,18 @@ pub struct Verdict {
     pub votes: Vec<Vote>,
     /// The signatures of all agreeing attesters, if the task succeeded and this client is the
     /// submitter. In listings, a task with files has no receipt.
+    #[cfg_attr(feature = "schema", schemars(with = "Option<serde_json::Map<String, serde_json::Value>>"))]
     pub receipt: Option<Receipt>,
 }
 
 /// The answer of one attester.
 #[derive(Clone, Debug, PartialEq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[non_exhaustive]
 pub struct Vote {
     /// The attester's client key.
     #[serde(serialize_with = "as_hex")]
+    #[cfg_attr(feature = "schema", schemars(with = "String"))]
     pub key: PublicKey,
     /// The attester's name in the cluster file, or else its key in hexadecimal.
     pub name: String,
@@ -59,6 +63,7 @@ pub struct Vote {
 
 /// How the answer of an attester relates to the other answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum Stance {

@@ -28,6 +28,7 @@ pub(super) struct OldTask {
     pub(super) finisher: Option<PublicKey>,
 }
 
+#[expect(clippy::large_enum_variant, reason = "most tasks are ordinary")]
 pub(super) enum Record {
     Ordinary(Task),
     Checked(Checked),

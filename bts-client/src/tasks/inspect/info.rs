@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bts_core::ids::PublicKey;
-use serde_json::{Value, json};
 
 use super::found::Found;
 use crate::access::now_ms;
@@ -18,7 +17,6 @@ use crate::tasks::record::{
 use crate::tasks::store::latch::Dependencies;
 use crate::tasks::store::presence::describe_worker;
 use crate::tasks::store::{Queue, Stored};
-use crate::text::json::field_value;
 use crate::tuple::Field;
 use crate::value::untyped;
 
@@ -91,35 +89,6 @@ impl TaskInfo {
             Some(reported) => Some(describe_worker(author, reported)),
             None => author,
         }
-    }
-
-    /// Returns a JSON object whose keys are the field names, except that `input` becomes `task`,
-    /// and that the files, `started` and `ended` are omitted. Durations are seconds, and timestamps
-    /// are Unix time. `client` describes a client.
-    pub fn to_json(&self, client: impl Fn(PublicKey) -> Value) -> Value {
-        let unix = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        json!({
-            "id": self.id,
-            "state": self.state,
-            "reason": self.reason,
-            "priority": self.priority,
-            "job": self.job,
-            "task": self.input.as_ref().map(field_value),
-            "inputs": self.inputs,
-            "submitter": client(self.submitter),
-            "attempts": self.attempts,
-            "lost_claims": self.lost_claims,
-            "worker": self.worker,
-            "author": self.author.map(&client),
-            "workers": self.workers.as_ref().map(|all| all.iter().copied().map(&client).collect::<Value>()),
-            "pushed": unix(self.pushed).as_secs_f64(),
-            "due": self.due.map(|due| unix(due).as_secs_f64()),
-            "duration": self.duration.map(|duration| duration.as_secs_f64()),
-            "errors": self.errors,
-            "report": self.report,
-            "after": self.after,
-            "verdict": self.verdict,
-        })
     }
 }
 

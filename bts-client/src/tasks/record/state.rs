@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// How urgent a task is. Workers start tasks of higher priority first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Priority {
     /// After all others.
@@ -17,6 +18,7 @@ pub enum Priority {
 
 /// The state of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "schema", derive(schemars::JsonSchema), schemars(rename = "State"))]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum TaskState {

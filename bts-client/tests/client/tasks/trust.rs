@@ -236,10 +236,7 @@ async fn assert_has_no_task(tasks: &Tasks<Field, Field>) -> Tested {
     }
     assert!(tasks.results().try_next().await?.is_none());
     assert!(tasks.list(TaskState::Done).try_next().await?.is_none());
-    let done = TaskFilter {
-        state: Some(TaskState::Done),
-        ..TaskFilter::default()
-    };
+    let done = TaskFilter::in_state(TaskState::Done);
     assert!(tasks.page(&done, None, 10).await?.items.is_empty());
     Ok(())
 }

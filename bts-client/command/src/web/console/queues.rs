@@ -4,6 +4,7 @@
 use std::time::SystemTime;
 
 use bts_client::tasks::{QueueInfo, TaskFilter, TaskState, WorkerInfo};
+use bts_client::views;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
@@ -11,7 +12,7 @@ use super::history::{self, Series};
 use super::tasks::summary;
 use super::text::{shorten, shorten_lines};
 use super::{Answer, Request, answer, unix_seconds};
-use crate::tasks::json::with_counts;
+use crate::tasks::json::with;
 
 /// The page gets at most this many queues, jobs of a queue, and workers.
 const QUEUES_MAX: usize = 100;
@@ -44,13 +45,7 @@ pub(super) async fn one(request: Request) -> Answer {
         pending_reasons = queue.pending_reasons().await?;
     }
     let filled = RECENT.into_iter().filter(|part| info.count(part.0) > 0);
-    let filters = filled.map(|(state, limit)| {
-        let filter = TaskFilter {
-            state: Some(state),
-            ..TaskFilter::default()
-        };
-        (filter, limit)
-    });
+    let filters = filled.map(|(state, limit)| (TaskFilter::in_state(state), limit));
     let filters: Vec<_> = filters.collect();
     let pages = filters
         .iter()
@@ -80,17 +75,14 @@ pub(super) async fn retry_failed(request: Request) -> Answer {
 fn counts(request: &Request, queue: &QueueInfo) -> Value {
     let estimate = series(request, queue).seconds_for(queue.tasks.unfinished());
     let described = json!({
-        "name": queue.name,
         "label": shorten(&queue.name),
         "differed": queue.differed,
         "ends_in": estimate,
     });
-    let mut shown = with_counts(described, queue);
+    let mut view = views::Queue::from(queue);
     // Any client can invent any number of jobs.
-    if let Some(jobs) = shown["jobs"].as_array_mut() {
-        jobs.truncate(JOBS_MAX);
-    }
-    shown
+    view.jobs.truncate(JOBS_MAX);
+    with(described, view)
 }
 
 fn series(request: &Request, queue: &QueueInfo) -> Series {

@@ -5,7 +5,6 @@ use std::time::SystemTime;
 use axum::http::StatusCode;
 use bts_client::tasks::{Handle, LogPart, TaskFilter, TaskInfo, TaskState, Verdict, Vote};
 use bts_client::{Client, Error, Field, PublicKey};
-use bts_core::ids::SpaceName;
 use futures_util::TryStreamExt;
 use serde_json::{Value, json};
 
@@ -30,12 +29,10 @@ pub(super) async fn page(request: Request) -> Answer {
         let unknown = || Refusal::bad_request(format!("the cluster has no client named {name:?}"));
         client.public_key_of(&name).ok_or_else(unknown)
     };
-    let filter = TaskFilter {
-        state: TaskState::named(&given.state),
-        submitter: chosen(&given.submitter).map(submitter).transpose()?,
-        job: chosen(&given.job),
-        id_prefix: chosen(&given.search),
-    };
+    let mut filter = TaskFilter::in_state(TaskState::named(&given.state));
+    filter.submitter = chosen(&given.submitter).map(submitter).transpose()?;
+    filter.job = chosen(&given.job);
+    filter.id_prefix = chosen(&given.search);
     let queue = request.queue()?;
     let name = given.name.trim().to_lowercase();
     let (pages, limit) = match name.as_str() {
@@ -90,7 +87,7 @@ pub(super) async fn one(request: Request) -> Answer {
         .map(|pending_reason| shorten_lines(&pending_reason))
         .collect();
     shown["logs"] = logs;
-    shown["may_change"] = may_change(client, &request.given.space, &task).into();
+    shown["may_change"] = request.queue()?.may_change(&task).into();
     shown["more_dependencies"] = dependencies.len().saturating_sub(DEPENDENCIES_MAX).into();
     let dependencies = dependencies.iter().take(DEPENDENCIES_MAX);
     shown["dependencies"] = dependencies.map(dependency).collect();
@@ -160,20 +157,6 @@ pub(super) fn summary(client: &Client, task: &TaskInfo) -> Value {
 /// Returns the text that names a client in the path of a task. Each console can resolve the text.
 fn path_of(client: &Client, key: PublicKey) -> String {
     client.name_of(key).unwrap_or_else(|| key.to_string())
-}
-
-/// Returns whether this client may retry or cancel a task.
-fn may_change(client: &Client, space: &str, task: &TaskInfo) -> bool {
-    let me = client.public_key();
-    let cluster = client.cluster();
-    let policy = cluster.configuration().policy();
-    let has_rights = SpaceName::new(space)
-        .is_ok_and(|space| policy.may_take(&me, &space, None) && policy.may_insert(&me, &space));
-    let is_named = match (&task.verdict, &task.workers) {
-        (Some(_), _) => task.submitter == me,
-        (None, workers) => workers.as_ref().is_none_or(|named| named.contains(&me)),
-    };
-    has_rights && is_named
 }
 
 fn show_verdict(client: &Client, verdict: &Verdict) -> Value {

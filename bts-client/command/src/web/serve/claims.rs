@@ -10,20 +10,19 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::routing::post;
 use bts_client::tasks::{Claim, Outcome, Worker};
-use bts_client::text::json::field_value;
+use bts_client::views::Author;
 use bts_client::{Authored, Field, Tuple};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
-use serde::Deserialize;
-use serde_json::json;
-use serde_json::value::RawValue;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::json::{Answer, Kind, Problem, Seconds, SecondsOrZero, answer, field_of, parse};
+use super::answers::{self, Done};
+use super::json::{Answer, Kind, Problem, answer, parse};
+use super::requests::{Decline, Deliver, Fail, Release, Renew, Work};
 use super::tasks::{Names, Queue, within};
 use super::{Server, Shared};
-use crate::authors;
+use crate::options::Seconds;
 use crate::web::loopback::random_text;
 
 /// The default time within which the caller must renew a claim.
@@ -61,48 +60,6 @@ pub(super) enum Claimed {
     Tuple(Arc<TupleClaim>),
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Work {
-    #[serde(default)]
-    worker: String,
-    trust: Option<Vec<String>>,
-    lease: Option<Seconds>,
-    timeout: Option<Seconds>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Renew {
-    report: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Release {
-    delay: Option<SecondsOrZero>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Deliver {
-    result: Box<RawValue>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Fail {
-    error: String,
-    retry: Option<bool>,
-    retry_after: Option<SecondsOrZero>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Decline {
-    reason: String,
-}
-
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
         .route("/spaces/{space}/queues/{queue}/claim", post(claim))
@@ -124,18 +81,14 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
     let claim = claims.unless_stopping(claiming).await?;
     // Nothing may be awaited from here on.
     let attempt = claim.attempt();
-    let task = field_value(claim.input());
-    let mut shown = json!({
-        "id": attempt.id(),
-        "submitter": authors::json(&server.client, attempt.submitter()),
-        "task": task,
-        "attempt": attempt.number(),
-    });
-    if let Some(directory) = attempt.directory() {
-        shown["directory"] = directory.to_string_lossy().into();
-    }
-    shown["claim"] = claims.hold(Claimed::Task(claim, worker), work.lease).into();
-    answer(shown)
+    answer(answers::Claimed {
+        id: attempt.id().into(),
+        submitter: Author::of(&server.client, attempt.submitter()),
+        task: claim.input().into(),
+        attempt: attempt.number(),
+        directory: attempt.directory().map(|it| it.to_string_lossy().into()),
+        claim: claims.hold(Claimed::Task(claim, worker), work.lease),
+    })
 }
 
 async fn renew(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
@@ -150,11 +103,11 @@ async fn renew(State(server): Shared, Path(name): Path<String>, body: Bytes) -> 
         (Some(_), Claimed::Tuple(_)) => return Err(other_kind("a tuple")),
         (None, _) => {}
     }
-    answer(json!({}))
+    answer(Done {})
 }
 
 async fn deliver(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
-    let result = field_of(&parse::<Deliver>(&body)?.result)?;
+    let result = parse::<Deliver>(&body)?.result.parse()?;
     server.claims.end(&name, Some(Outcome::Done(result))).await
 }
 
@@ -242,7 +195,7 @@ impl Claims {
     ) -> Answer {
         call.await?;
         lock(&self.by_name).remove(name);
-        answer(json!({}))
+        answer(Done {})
     }
 
     /// Drops the claims that have ended or were not renewed in time, and the idle workers.
@@ -314,7 +267,7 @@ impl Claims {
             Some(outcome) => claim.finish(outcome).await?,
             None => claim.release().await?,
         }
-        answer(json!({}))
+        answer(Done {})
     }
 }
 

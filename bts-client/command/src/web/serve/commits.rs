@@ -9,33 +9,13 @@ use axum::extract::{Path, State};
 use axum::routing::post;
 use bts_client::Query;
 use bts_client::text::{parse_template, parse_tuple};
-use serde::Deserialize;
 
+use super::answers::ClaimedTuple;
 use super::claims::Claimed;
 use super::data::{found, unless_sealed};
-use super::json::{Answer, Empty, Kind, List, Problem, Seconds, answer, parse};
+use super::json::{Answer, Kind, Problem, answer, parse};
+use super::requests::{ClaimTuple, Commit, Decline, Empty};
 use super::{Server, Shared};
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Work {
-    template: List,
-    lease: Option<Seconds>,
-    ttl: Option<Seconds>,
-    timeout: Option<Seconds>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Commit {
-    tuples: Vec<List>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct GiveUp {
-    reason: String,
-}
 
 pub(super) fn routes() -> Router<Arc<Server>> {
     Router::new()
@@ -46,7 +26,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 }
 
 async fn claim(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
-    let work: Work = parse(&body)?;
+    let work: ClaimTuple = parse(&body)?;
     // The timeout of the request must not become that of the commit.
     let space = server.space(&space, None, work.ttl)?;
     let after = work.timeout.map_or(Duration::MAX, |timeout| timeout.0);
@@ -58,13 +38,11 @@ async fn claim(State(server): Shared, Path(space): Path<String>, body: Bytes) ->
     };
     let claim = server.claims.unless_stopping(claiming).await?;
     // Nothing may be awaited from here on.
-    let mut shown = found(&server, Some(claim.tuple().clone()));
-    shown["deliveries"] = claim.deliveries().into();
-    shown["claim"] = server
-        .claims
-        .hold(Claimed::Tuple(Arc::new(claim)), work.lease)
-        .into();
-    answer(shown)
+    answer(ClaimedTuple {
+        found: found(&server, Some(claim.tuple().clone())),
+        deliveries: claim.deliveries(),
+        claim: (server.claims).hold(Claimed::Tuple(Arc::new(claim)), work.lease),
+    })
 }
 
 async fn commit(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
@@ -82,7 +60,7 @@ async fn put_back(State(server): Shared, Path(name): Path<String>, body: Bytes) 
 }
 
 async fn give_up(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
-    let GiveUp { reason } = parse(&body)?;
+    let Decline { reason } = parse(&body)?;
     let claim = server.claims.of_tuple(&name)?;
     server.claims.ending(&name, claim.give_up(&reason)).await
 }

@@ -6,19 +6,17 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
-use bts_client::text::json::{field_value, tuple_values};
 use bts_client::text::{parse_replacement, parse_template, parse_tuple};
+use bts_client::views::Author;
 use bts_client::{Authored, Error, Event, Field, Query, Space, Tuple, WatchOptions, as_one_call};
 use futures_util::{StreamExt, stream};
-use serde::Deserialize;
-use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
-use super::json::{
-    Answer, Empty, Kind, List, Problem, Seconds, answer, answer_lines, field_of, parse,
+use super::answers::{
+    All, Count, Deleted, Done, Events, Found, Key, KeyEvents, Keys, Locks, Spaces, Version,
 };
+use super::json::{Answer, Kind, answer, answer_lines, parse};
+use super::requests::{Empty, Find, KeyPrefix, Out, Set, Swap, Watch};
 use super::{Server, Shared};
-use crate::authors;
 use crate::keys::{self, lists};
 
 #[derive(Clone, Copy)]
@@ -30,56 +28,6 @@ enum Search {
     All,
     Count,
     None,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Out {
-    tuple: List,
-    ttl: Option<Seconds>,
-    timeout: Option<Seconds>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Find {
-    template: List,
-    timeout: Option<Seconds>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Swap {
-    template: List,
-    tuple: List,
-    ttl: Option<Seconds>,
-    timeout: Option<Seconds>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Watch {
-    template: List,
-    #[serde(default)]
-    existing: bool,
-    #[serde(default)]
-    taken: bool,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Set {
-    value: Box<RawValue>,
-    if_version: Option<u64>,
-    ttl: Option<Seconds>,
-    timeout: Option<Seconds>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct KeyPrefix {
-    #[serde(default)]
-    prefix: String,
 }
 
 pub(super) fn routes() -> Router<Arc<Server>> {
@@ -112,15 +60,15 @@ async fn list_spaces(State(server): Shared, body: Bytes) -> Answer {
     let spaces = server.client.spaces().await?;
     let spaces = spaces
         .iter()
-        .map(|space| lists::space_json(&server.client, space));
-    answer(json!({ "spaces": spaces.collect::<Value>() }))
+        .map(|space| lists::space_view(&server.client, space));
+    answer(Spaces { spaces: spaces.collect() })
 }
 
 async fn list_keys(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let KeyPrefix { prefix } = parse(&body)?;
     let keys = server.space(&space, None, None)?.keys(&prefix).await?;
-    let keys = keys.iter().map(|key| lists::key_json(&server.client, key));
-    answer(json!({ "keys": keys.collect::<Value>() }))
+    let keys = keys.iter().map(|key| lists::key_view(&server.client, key));
+    answer(Keys { keys: keys.collect() })
 }
 
 async fn watch_keys(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
@@ -128,12 +76,8 @@ async fn watch_keys(State(server): Shared, Path(space): Path<String>, body: Byte
     let space = server.space(&space, None, None)?;
     let events = space.watch_keys::<Field>(&prefix).await?;
     answer_lines(events.map(move |event| match event {
-        Ok(event) => keys::event_json(&server.client, &event),
-        Err(error) => {
-            let mut line = json!(Problem::from(error));
-            line["event"] = "error".into();
-            line
-        }
+        Ok(event) => KeyEvents::Event(keys::event_view(&server.client, &event)),
+        Err(error) => KeyEvents::Error(error.into()),
     }))
 }
 
@@ -142,8 +86,8 @@ async fn list_locks(State(server): Shared, Path(space): Path<String>, body: Byte
     let locks = server.space(&space, None, None)?.locks().await?;
     let locks = locks
         .iter()
-        .map(|lock| lists::lock_json(&server.client, lock));
-    answer(json!({ "locks": locks.collect::<Value>() }))
+        .map(|lock| lists::lock_view(&server.client, lock));
+    answer(Locks { locks: locks.collect() })
 }
 
 async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
@@ -154,7 +98,7 @@ async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> A
     } = parse(&body)?;
     let (space, tuple) = (server.space(&space, timeout, ttl)?, parse_tuple(&tuple.0)?);
     unless_sealed(&space, space.out(tuple)).await?;
-    answer(json!({}))
+    answer(Done {})
 }
 
 async fn find(
@@ -167,18 +111,23 @@ async fn find(
     let space = server.space(&space, timeout, None)?;
     let query = parse_template(&template.0)?.with_author();
     // Nothing may be awaited after a take. A caller that disconnects there would lose the tuple.
-    answer(match how {
-        Search::Rd => found(&server, Some(space.rd(query).await?)),
-        Search::Rdp => found(&server, space.rdp(query).await?),
-        Search::In => found(&server, Some(space.take(query).await?)),
-        Search::Inp => found(&server, space.inp(query).await?),
-        Search::Count => json!({ "count": space.count(query).await? }),
-        Search::None => space.wait_none(query).await.map(|()| json!({}))?,
+    let tuple = match how {
+        Search::Rd => Some(space.rd(query).await?),
+        Search::Rdp => space.rdp(query).await?,
+        Search::In => Some(space.take(query).await?),
+        Search::Inp => space.inp(query).await?,
+        Search::Count => {
+            let count = space.count(query).await?;
+            return answer(Count { count });
+        }
+        Search::None => return answer(space.wait_none(query).await.map(|()| Done {})?),
         Search::All => {
             let all = space.rd_all(query).await?.into_iter();
-            json!({ "tuples": all.map(|tuple| found(&server, Some(tuple))).collect::<Value>() })
+            let tuples = all.map(|tuple| found(&server, Some(tuple))).collect();
+            return answer(All { tuples });
         }
-    })
+    };
+    answer(found(&server, tuple))
 }
 
 async fn swap(State(server): Shared, Path(space): Path<String>, body: Bytes, wait: bool) -> Answer {
@@ -210,19 +159,15 @@ async fn watch(State(server): Shared, Path(space): Path<String>, body: Bytes) ->
     let space = server.space(&space, None, None)?;
     let query = parse_template(&template.0)?.with_author();
     let events = space
-        .watch_with(query, WatchOptions { existing, taken })
+        .watch_with(query, WatchOptions::default().existing(existing).taken(taken))
         .await?;
-    let events = events.map(move |event| {
-        let (name, mut line) = match event {
-            Ok(Event::Written(tuple)) => ("written", found(&server, Some(tuple))),
-            Ok(Event::Taken(tuple)) => ("taken", found(&server, Some(tuple))),
-            Ok(Event::Missed) => ("missed", json!({})),
-            Err(error) => ("error", json!(Problem::from(error))),
-        };
-        line["event"] = name.into();
-        line
+    let events = events.map(move |event| match event {
+        Ok(Event::Written(tuple)) => Events::Written(found(&server, Some(tuple))),
+        Ok(Event::Taken(tuple)) => Events::Taken(found(&server, Some(tuple))),
+        Ok(Event::Missed) => Events::Missed,
+        Err(error) => Events::Error(error.into()),
     });
-    answer_lines(stream::iter([json!({ "event": "started" })]).chain(events))
+    answer_lines(stream::iter([Events::Started]).chain(events))
 }
 
 async fn get_key(
@@ -236,9 +181,9 @@ async fn get_key(
     let value = current
         .value
         .as_ref()
-        .map(|authored| field_value(&authored.value));
+        .map(|authored| (&authored.value).into());
     let author = author(&server, current.value);
-    answer(json!({ "value": value, "version": current.version, "author": author }))
+    answer(Key { value, version: current.version, author })
 }
 
 async fn set_key(
@@ -252,13 +197,14 @@ async fn set_key(
         ttl,
         timeout,
     } = parse(&body)?;
-    let (space, value) = (server.space(&space, timeout, ttl)?, field_of(&value)?);
+    let (space, value) = (server.space(&space, timeout, ttl)?, value.parse()?);
     let key = space.key(&key);
     let Some(version) = if_version else {
-        return answer(json!({ "version": unless_sealed(&space, key.set(value)).await? }));
+        let version = unless_sealed(&space, key.set(value)).await?;
+        return answer(Version { version });
     };
     match unless_sealed(&space, key.compare_and_set(version, value)).await? {
-        Some(version) => answer(json!({ "version": version })),
+        Some(version) => answer(Version { version }),
         None => Err(Kind::Conflict.because(format!(
             "the key does not have version {version}: read it again"
         ))),
@@ -272,7 +218,8 @@ async fn delete_key(
 ) -> Answer {
     let Empty {} = parse(&body)?;
     let key = server.space(&space, None, None)?.key(&key);
-    answer(json!({ "deleted": key.delete().await? }))
+    let deleted = key.delete().await?;
+    answer(Deleted { deleted })
 }
 
 /// Runs a write after checking again whether the space is sealed, because another process may have
@@ -289,11 +236,14 @@ pub(super) async fn unless_sealed<T, E: From<Error>>(
     .await
 }
 
-pub(super) fn found(server: &Server, found: Option<Authored<Tuple>>) -> Value {
-    let tuple = found.as_ref().map(|found| tuple_values(&found.value));
-    json!({ "tuple": tuple, "author": author(server, found) })
+pub(super) fn found(server: &Server, found: Option<Authored<Tuple>>) -> Found {
+    let fields = found.as_ref().map(|found| found.value.fields().iter());
+    Found {
+        tuple: fields.map(|fields| fields.map(Into::into).collect()),
+        author: author(server, found),
+    }
 }
 
-fn author<T>(server: &Server, found: Option<Authored<T>>) -> Option<Value> {
-    Some(authors::json(&server.client, found?.author?))
+fn author<T>(server: &Server, found: Option<Authored<T>>) -> Option<Author> {
+    Some(Author::of(&server.client, found?.author?))
 }

@@ -1,34 +1,36 @@
-//! The JSON bodies of requests, responses and errors.
+//! Parses the bodies of requests, and encodes responses and errors.
 
 use std::fmt::Display;
-use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bts_client::tasks::FailureReason;
-use bts_client::text::{ParseError, parse_tuple};
-use bts_client::{Effect, Error, ErrorKind, Field};
+use bts_client::text::ParseError;
+use bts_client::{Effect, Error, ErrorKind};
 use futures_util::{Stream, StreamExt};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
-use serde_json::{Value, json};
-
-use crate::value;
+use schemars::JsonSchema;
+use serde::Serialize;
+use serde_json::json;
 
 pub(super) const JSON: &str = "application/json";
+pub(super) const NDJSON: &str = "application/x-ndjson";
 
 pub(super) type Answer = Result<Response, Problem>;
 
-pub(super) fn answer(body: Value) -> Answer {
-    Ok(([(header::CONTENT_TYPE, JSON)], format!("{body}\n")).into_response())
+pub(super) fn answer(body: impl Serialize) -> Answer {
+    Ok(([(header::CONTENT_TYPE, JSON)], line_of(body)).into_response())
 }
 
 /// Streams the values as newline-delimited JSON.
-pub(super) fn answer_lines(lines: impl Stream<Item = Value> + Send + 'static) -> Answer {
-    let body = Body::from_stream(lines.map(|line| Ok::<_, !>(format!("{line}\n"))));
-    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
+pub(super) fn answer_lines(lines: impl Stream<Item = impl Serialize> + Send + 'static) -> Answer {
+    let body = Body::from_stream(lines.map(|line| Ok::<_, !>(line_of(line))));
+    Ok(([(header::CONTENT_TYPE, NDJSON)], body).into_response())
+}
+
+fn line_of(value: impl Serialize) -> String {
+    format!("{}\n", json!(value))
 }
 
 /// Parses a JSON object, whatever the content type is. An empty body means `{}`.
@@ -43,57 +45,7 @@ pub(super) fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, Problem> {
     parsed.map_err(|error| Kind::Invalid.because(format!("the body is invalid: {error}")))
 }
 
-pub(super) fn field_of(value: &RawValue) -> Result<Field, Problem> {
-    Ok(parse_tuple(&format!("[{value}]"))?.0.swap_remove(0))
-}
-
-/// The body of a request that has no parameters.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct Empty {}
-
-/// The text of a JSON list, for the parsers of tuples and templates.
-#[derive(Deserialize)]
-#[serde(try_from = "Box<RawValue>")]
-pub(super) struct List(pub(super) Box<str>);
-
-impl TryFrom<Box<RawValue>> for List {
-    type Error = &'static str;
-
-    fn try_from(value: Box<RawValue>) -> Result<Self, Self::Error> {
-        if value.get().starts_with('[') {
-            Ok(Self(value.into()))
-        } else {
-            Err("expected a list of fields")
-        }
-    }
-}
-
-#[derive(Clone, Copy, Deserialize)]
-#[serde(try_from = "f64")]
-pub(super) struct Seconds(pub(super) Duration);
-
-impl TryFrom<f64> for Seconds {
-    type Error = String;
-
-    fn try_from(seconds: f64) -> Result<Self, Self::Error> {
-        value::time(seconds, value::SECONDS_MIN).map(Self)
-    }
-}
-
-#[derive(Clone, Copy, Deserialize)]
-#[serde(try_from = "f64")]
-pub(super) struct SecondsOrZero(pub(super) Duration);
-
-impl TryFrom<f64> for SecondsOrZero {
-    type Error = String;
-
-    fn try_from(seconds: f64) -> Result<Self, Self::Error> {
-        value::time(seconds, 0.0).map(Self)
-    }
-}
-
-#[derive(Clone, Copy, Serialize)]
+#[derive(Clone, Copy, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Kind {
     Invalid,
@@ -115,11 +67,15 @@ pub(super) enum Kind {
     Unfinished,
 }
 
-/// The error of a request.
-#[derive(Serialize)]
+/// The kinds and their statuses are invalid 400, unauthorized 401, refused 403, no_such_path 404,
+/// no_such_task 404, wrong_method 405, conflict 409, claim_lost 410, too_large 413, unreadable 422,
+/// task_failed 424, dead_letter 424, failed 500, no_quorum 503, stopping 503, timeout 504,
+/// unfinished 504.
+#[derive(Serialize, JsonSchema)]
 pub(super) struct Problem {
     kind: Kind,
     message: String,
+    /// Whether the operation may have taken effect or may still do so.
     may_take_effect: bool,
     /// Why a task has failed.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -164,7 +120,7 @@ impl IntoResponse for Problem {
             Kind::NoQuorum | Kind::Stopping => StatusCode::SERVICE_UNAVAILABLE,
             Kind::Timeout | Kind::Unfinished => StatusCode::GATEWAY_TIMEOUT,
         };
-        (status, answer(json!(self))).into_response()
+        (status, answer(self)).into_response()
     }
 }
 

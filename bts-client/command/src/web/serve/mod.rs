@@ -4,10 +4,14 @@
 //! If a caller disconnects, the HTTP server drops the future of its request. This cancels the
 //! operation. If a cancelled take wins, the client puts the tuple back.
 
+mod answers;
 mod claims;
 mod commits;
 mod data;
 mod json;
+mod requests;
+#[cfg(test)]
+mod schemas;
 mod tasks;
 
 use std::env::{self, VarError};
@@ -24,11 +28,12 @@ use bts_client::{Client, Space};
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
+use crate::options::Seconds;
 use crate::output::Output;
 use crate::process::signals::Signals;
 use crate::value;
 use crate::web::loopback::{self, Listener};
-use json::{JSON, Kind, Problem, Seconds};
+use json::{JSON, Kind, Problem};
 
 const OPENAPI: &str = include_str!("openapi.yaml");
 const PORT_WARNING: &str = "while this server does not run, another user of this host can take its port, and gets the requests with their token: --socket prevents this";

@@ -1,7 +1,6 @@
 //! The endpoints that submit, show and manage tasks, and read their results.
 
 use std::future::ready;
-use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,23 +8,20 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
-use bts_client::tasks::{
-    self, Check, Ended, Finished, Handle, Priority, QueueInfo, TaskState, Tasks,
-};
-use bts_client::text::json::field_value;
+use bts_client::tasks::{Ended, Finished, Handle, Tasks};
+use bts_client::views::Outcome;
 use bts_client::{Error, Field, PublicKey};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use serde::Deserialize;
-use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
-use super::data::unless_sealed;
-use super::json::{
-    Answer, Empty, Kind, Problem, Seconds, SecondsOrZero, answer, answer_lines, field_of, parse,
+use super::answers::{
+    self, Changed, Count, FinishedTask, Mapped, OneQueue, Pushed, Queues, Workers,
 };
+use super::data::unless_sealed;
+use super::json::{Answer, Kind, Problem, answer, answer_lines, parse};
+use super::requests::{Empty, List, Map, Push, Results, Wait};
 use super::{Server, Shared};
-use crate::tasks::args::Limits;
-use crate::tasks::json::{self, with_counts, with_result};
+use crate::options::Seconds;
+use crate::tasks::json;
 
 /// The default limit for the number of tasks in a list.
 const LISTED: usize = 100;
@@ -37,62 +33,6 @@ pub(super) type Queue = Tasks<Field, Field>;
 pub(super) type Names = (String, String);
 /// The names of a space and of a queue, and the id of a task.
 type TaskPath = Path<(String, String, String)>;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Push {
-    task: Box<RawValue>,
-    id: Option<String>,
-    #[serde(default)]
-    priority: Priority,
-    delay: Option<SecondsOrZero>,
-    #[serde(default)]
-    after: Vec<String>,
-    workers: Option<Vec<String>>,
-    attempts: Option<NonZeroU32>,
-    backoff: Option<SecondsOrZero>,
-    time_limit: Option<Seconds>,
-    keep_results: Option<SecondsOrZero>,
-    attesters: Option<Vec<String>>,
-    agree: Option<usize>,
-    deadline: Option<Seconds>,
-    timeout: Option<Seconds>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Map {
-    tasks: Vec<Box<RawValue>>,
-    workers: Option<Vec<String>>,
-    attempts: Option<NonZeroU32>,
-    backoff: Option<SecondsOrZero>,
-    time_limit: Option<Seconds>,
-    attesters: Option<Vec<String>>,
-    agree: Option<usize>,
-    deadline: Option<Seconds>,
-    timeout: Option<Seconds>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Wait {
-    timeout: Option<Seconds>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct List {
-    state: TaskState,
-    limit: Option<usize>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Results {
-    #[serde(default)]
-    follow: bool,
-    trust: Option<Vec<String>>,
-}
 
 pub(super) fn routes() -> Router<Arc<Server>> {
     let queue = |rest: &str| format!("/spaces/{{space}}/queues/{{queue}}{rest}");
@@ -131,83 +71,70 @@ pub(super) async fn within<T>(
 async fn queues(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
     let queues = server.space(&space, None, None)?.queues().await?;
-    answer(json!({ "queues": queues.iter().map(show_queue).collect::<Value>() }))
+    let queues = queues.iter().map(Into::into).collect();
+    answer(Queues { queues })
 }
 
 async fn workers(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
-    answer(json!({ "workers": server.space(&space, None, None)?.workers().await? }))
+    let workers = server.space(&space, None, None)?.workers().await?;
+    let workers = workers.iter().map(Into::into).collect();
+    answer(Workers { workers })
 }
 
 async fn counts(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
     let queue = server.queue(&names, None)?;
-    let mut shown = show_queue(&queue.info().await?);
-    shown["hint"] = queue.hint().await.into();
-    answer(shown)
+    answer(OneQueue {
+ queue: (&queue.info().await?).into(),
+ hint: queue.hint().await })
 }
 
 async fn clear(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
-    answer(json!({ "count": server.queue(&names, None)?.clear().await? }))
+    let count = server.queue(&names, None)?.clear().await?;
+    answer(Count { count })
 }
 
 async fn retry_failed(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
-    answer(json!({ "count": server.queue(&names, None)?.retry_failed().await? }))
+    let count = server.queue(&names, None)?.retry_failed().await?;
+    answer(Count { count })
 }
 
 async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let push: Push = parse(&body)?;
     let space = server.space(&names.0, push.timeout, None)?;
-    let limits = Limits {
-        attempts: push.attempts,
-        backoff: push.backoff.map(|backoff| backoff.0),
-        time_limit: push.time_limit.map(|time_limit| time_limit.0),
-    };
-    let queue = limits.queue(
-        &space,
-        &names.1,
-        push.keep_results.map(|keep_results| keep_results.0),
-    );
-    let queue = server.with_workers(queue, push.workers)?;
-    let queue = server.checked(queue, push.attesters, push.agree, push.deadline)?;
-    let mut options = tasks::Push::default()
-        .priority(push.priority)
-        .delay(push.delay.map_or(Duration::ZERO, |delay| delay.0))
-        .after(push.after);
-    if let Some(id) = push.id {
-        options = options.id(id);
-    }
-    let task = field_of(&push.task)?;
-    let task = unless_sealed(&space, queue.push_with(task, options)).await?;
-    answer(json!({ "id": task.id(), "is_new": task.is_new() }))
+    let queue = push.limits.apply(space.tasks(&names.1));
+    let queue = push.needs.apply(push.retention.apply(queue));
+    let queue = push.signers.apply(queue, |names| server.keys_of(names))?;
+    let pushing = queue.push_with(push.task.parse()?, push.schedule.push());
+    let task = unless_sealed(&space, pushing).await?;
+    answer(Pushed {
+        id: task.id().into(),
+        is_new: task.is_new(),
+    })
 }
 
 async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let map: Map = parse(&body)?;
     let space = server.space(&names.0, None, None)?;
-    let limits = Limits {
-        attempts: map.attempts,
-        backoff: map.backoff.map(|backoff| backoff.0),
-        time_limit: map.time_limit.map(|time_limit| time_limit.0),
-    };
-    let queue = limits.queue(&space, &names.1, None);
-    let queue = server.with_workers(queue, map.workers)?;
-    let queue = server.checked(queue, map.attesters, map.agree, map.deadline)?;
-    let inputs = map.tasks.iter().map(|task| field_of(task));
+    let queue = map.needs.apply(map.limits.apply(space.tasks(&names.1)));
+    let queue = map.signers.apply(queue, |names| server.keys_of(names))?;
+    let inputs = map.tasks.iter().map(|task| task.parse());
     let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
     let all = async {
         let mut running = unless_sealed(&space, queue.map(inputs)).await?;
         let mut results = Vec::new();
         while let Some(result) = running.next_outcome().await? {
-            results.push(with_result(json!({}), &result, running.verdict()));
+            results.push(Outcome::of(&result, running.verdict()));
         }
         Ok(results)
     };
     let what = "the map was cancelled, because it did not finish";
     let results = within(&queue, map.timeout, what, all).await;
-    answer(json!({ "results": results.map_err(Problem::with_possible_effect)? }))
+    let results = results.map_err(Problem::with_possible_effect)?;
+    answer(Mapped { results })
 }
 
 async fn list(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
@@ -215,7 +142,8 @@ async fn list(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
     let listed = server.queue(&names, None)?.list(state);
     let listed = listed.take(limit.unwrap_or(LISTED));
     let shown = listed.map_ok(|task| json::task(&server.client, &task));
-    answer(json!({ "tasks": shown.try_collect::<Vec<_>>().await? }))
+    let tasks = shown.try_collect().await?;
+    answer(answers::Tasks { tasks })
 }
 
 async fn results(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
@@ -227,26 +155,21 @@ async fn results(State(server): Shared, Path(names): Path<Names>, body: Bytes) -
     } else {
         queue.results()
     };
-    let line = |finished: Result<Finished<Field, Field>, Error>| {
-        let (event, mut line) = match finished {
-            Ok(Finished {
-                id,
-                task,
-                result,
-                verdict,
-                ..
-            }) => {
-                let event = if result.is_ok() { "done" } else { "failed" };
-                let mut line = with_result(json!({}), &result, verdict.as_ref());
-                (line["id"], line["task"]) = (id.into(), field_value(&task));
-                (event, line)
+    let line = |finished: Result<Finished<Field, Field>, Error>| match finished {
+        Ok(finished) => {
+            let task = FinishedTask {
+                outcome: Outcome::of(&finished.result, finished.verdict.as_ref()),
+                id: finished.id,
+                task: (&finished.task).into(),
+            };
+            match finished.result {
+                Ok(_) => answers::Finished::Done(task),
+                Err(_) => answers::Finished::Failed(task),
             }
-            Err(error) => ("error", json!(Problem::from(error))),
-        };
-        line["event"] = event.into();
-        line
+        }
+        Err(error) => answers::Finished::Error(error.into()),
     };
-    let started = stream::once(ready(json!({ "event": "started" })));
+    let started = stream::once(ready(answers::Finished::Started));
     answer_lines(started.chain(results.map(line)))
 }
 
@@ -266,22 +189,25 @@ async fn wait(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
         id,
     ) = (task.ended().await?, task.id().into());
     let result = result.map_err(|failed| Error::TaskFailed { id, failed })?;
-    answer(with_result(json!({}), &Ok(result), verdict.as_ref()))
+    answer(Outcome::of(&Ok(result), verdict.as_ref()))
 }
 
 async fn remove(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
-    answer(json!({ "changed": server.task(path, None)?.remove().await? }))
+    let changed = server.task(path, None)?.remove().await?;
+    answer(Changed { changed })
 }
 
 async fn cancel(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
-    answer(json!({ "changed": server.task(path, None)?.cancel().await? }))
+    let changed = server.task(path, None)?.cancel().await?;
+    answer(Changed { changed })
 }
 
 async fn retry(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
-    answer(json!({ "changed": server.task(path, None)?.retry().await? }))
+    let changed = server.task(path, None)?.retry().await?;
+    answer(Changed { changed })
 }
 
 impl Server {
@@ -299,37 +225,8 @@ impl Server {
         clients.iter().map(key_of).collect()
     }
 
-    fn with_workers(&self, queue: Queue, workers: Option<Vec<String>>) -> Result<Queue, Problem> {
-        Ok(match workers {
-            Some(clients) => queue.with_workers(self.keys_of(&clients)?),
-            None => queue,
-        })
-    }
-
-    fn checked(
-        &self,
-        queue: Queue,
-        attesters: Option<Vec<String>>,
-        agree: Option<usize>,
-        deadline: Option<Seconds>,
-    ) -> Result<Queue, Problem> {
-        if attesters.is_none() && agree.is_none() && deadline.is_none() {
-            return Ok(queue);
-        }
-        let check = Check::by(self.keys_of(&attesters.unwrap_or_default())?);
-        Ok(queue.checked(
-            check
-                .agree(agree)
-                .deadline(deadline.map(|deadline| deadline.0)),
-        )?)
-    }
-
     fn task(&self, path: TaskPath, timeout: Option<Seconds>) -> Result<Handle<Field>, Problem> {
         let Path((space, queue, id)) = path;
         Ok(self.queue(&(space, queue), timeout)?.task(id))
     }
-}
-
-fn show_queue(queue: &QueueInfo) -> Value {
-    with_counts(json!({ "name": queue.name }), queue)
 }

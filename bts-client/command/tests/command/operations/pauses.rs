@@ -137,10 +137,7 @@ async fn operations_renewals_wake_no_watch() -> Outcome {
     let held_key = key.hold("here").await?;
     renewed(1).await?;
     sleep(Duration::from_millis(300)).await;
-    let options = WatchOptions {
-        existing: true,
-        taken: true,
-    };
+    let options = WatchOptions::default().existing(true).taken(true);
     let mut tuples = space
         .watch_with(template!["service", ?String], options)
         .await?;
