@@ -1,4 +1,4 @@
-# Runs `.ci/run` and `.ci/oldest-rust` for each change. As root, the first installs the programs that some tests need.
+# Runs `.ci/run`, `.ci/semver` and `.ci/oldest-rust` for each change. As root, the first installs the programs that some tests need.
 name: CI
 
 on:
@@ -25,9 +25,22 @@ jobs:
       - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
         with:
           persist-credentials: false
+          fetch-depth: 0 # for the history of the fixtures
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: bash .ci/run
+
+  semver:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    container: rust:1-bookworm
+    steps:
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+        with:
+          persist-credentials: false
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/semver
 
   oldest-rust:
     runs-on: ubuntu-latest

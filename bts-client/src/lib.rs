@@ -71,6 +71,8 @@ mod driver;
 mod entries;
 mod error;
 pub mod evidence;
+#[cfg(test)]
+mod golden;
 #[cfg(doc)]
 pub mod guide;
 pub mod keys;

@@ -1,6 +1,5 @@
 import os
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any, final
 
 from ._values import Field, Pattern

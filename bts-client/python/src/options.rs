@@ -96,7 +96,10 @@ impl<'py> Keywords<'_, 'py> {
 
     /// Adds the names in `files`, `returns` and `returns_optional`, each with its own function.
     pub(crate) fn with_names<T>(&self, mut to: T, add: [fn(T, String) -> T; 3]) -> PyResult<T> {
-        for (keyword, add) in ["files", "returns", "returns_optional"].into_iter().zip(add) {
+        for (keyword, add) in ["files", "returns", "returns_optional"]
+            .into_iter()
+            .zip(add)
+        {
             let names: Vec<String> = self.get(keyword)?.unwrap_or_default();
             to = names.into_iter().fold(to, add);
         }

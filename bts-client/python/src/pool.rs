@@ -209,9 +209,7 @@ impl Pool {
             .send(match (lock(&self.failure).take(), worked) {
                 (Some(failure), _) => Err(failure),
                 (None, Err(error)) => Err(error.into()),
-                (None, Ok(worked)) => {
-                    Ok(Event::Ended(worked.into()))
-                }
+                (None, Ok(worked)) => Ok(Event::Ended(worked.into())),
             });
     }
 

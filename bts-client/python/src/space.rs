@@ -465,7 +465,12 @@ impl Space {
     fn queues(&self) -> PyResult<Call> {
         let space = self.unsealed()?.clone();
         Ok(self.client.runtime.call(async move {
-            let all: Vec<_> = space.queues().await?.iter().map(views::Queue::from).collect();
+            let all: Vec<_> = space
+                .queues()
+                .await?
+                .iter()
+                .map(views::Queue::from)
+                .collect();
             Ok(json!(all).to_string())
         }))
     }
@@ -474,7 +479,12 @@ impl Space {
     fn workers(&self) -> PyResult<Call> {
         let space = self.unsealed()?.clone();
         Ok(self.client.runtime.call(async move {
-            let all: Vec<_> = space.workers().await?.iter().map(views::Worker::from).collect();
+            let all: Vec<_> = space
+                .workers()
+                .await?
+                .iter()
+                .map(views::Worker::from)
+                .collect();
             Ok(json!(all).to_string())
         }))
     }

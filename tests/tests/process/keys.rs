@@ -119,7 +119,7 @@ async fn watch_of_a_prefix_recovers_from_missed_events() -> Result<(), Error> {
             KeyEvent::Set { name, value, .. } => drop(copy.insert(name, value)),
             KeyEvent::Deleted { name, .. } => assert!(copy.remove(&name).is_some()),
             KeyEvent::Synced => listings += 1,
- other => panic!("{other:?}"),
+            other => panic!("{other:?}"),
         }
     }
     Ok(())

@@ -5,6 +5,7 @@
 mod attacks;
 mod dependencies;
 mod documents;
+mod fixtures;
 mod guards;
 mod imports;
 mod mutants;

@@ -69,7 +69,10 @@ pub(crate) async fn keys(
 ) -> Result<Exit, Failure> {
     let keys = space.keys(prefix).await?;
     if output.json {
-        let keys: Value = keys.iter().map(|key| json!(key_view(client, key))).collect();
+        let keys: Value = keys
+            .iter()
+            .map(|key| json!(key_view(client, key)))
+            .collect();
         output.line(&keys.to_string())?
     } else {
         // Only names, so that scripts can pass them on.

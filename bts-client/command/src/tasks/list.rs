@@ -1,8 +1,8 @@
 //! `bts tasks ls`: lists the queues, shows one queue, or lists its tasks in one state.
 
 use bts_client::Error;
-use bts_client::views;
 use bts_client::tasks::{QueueInfo, StateCounts, TaskInfo, TaskState, WorkerInfo};
+use bts_client::views;
 use bts_client::{Client, Space};
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};

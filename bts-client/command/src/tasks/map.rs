@@ -295,7 +295,10 @@ fn queue_of(
     program: Option<&Program>,
 ) -> Result<Queue, Failure> {
     let queue = options.limits.apply(space.tasks(&options.queue));
-    let queue = options.keep_results.into_iter().fold(queue, Queue::keep_results);
+    let queue = options
+        .keep_results
+        .into_iter()
+        .fold(queue, Queue::keep_results);
     let queue = options.needs.apply(queue);
     let queue = if options.null { queue } else { queue.lines() };
     let queue = super::with_command(queue, &options.program);

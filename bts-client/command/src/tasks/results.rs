@@ -5,10 +5,10 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use bts_client::views::Outcome;
 use bts_client::tasks::{Ended, Failed, FailureReason, Files, Finished, Verdict};
 use bts_client::text::escape_json;
 use bts_client::text::json::field_value;
+use bts_client::views::Outcome;
 use bts_client::{Error, Field};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};

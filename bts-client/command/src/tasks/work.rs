@@ -78,7 +78,11 @@ pub(super) async fn run(
     }
     printer::set_bar_message("waiting for tasks");
     let worker = options.working.apply(queue.worker());
-    let grace = options.working.grace.map(Duration::from).unwrap_or_default();
+    let grace = options
+        .working
+        .grace
+        .map(Duration::from)
+        .unwrap_or_default();
     let stopper = worker.stopper();
     let worked = tokio::select! {
         never = watch_cluster(client, say) => never,

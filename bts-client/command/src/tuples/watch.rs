@@ -12,7 +12,9 @@ pub(crate) async fn run<M: Mode>(
     watch: &Watch,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let options = WatchOptions::default().existing(watch.existing).taken(watch.taken);
+    let options = WatchOptions::default()
+        .existing(watch.existing)
+        .taken(watch.taken);
     let events = space
         .watch_with(watch.template.clone().with_author(), options)
         .await?;

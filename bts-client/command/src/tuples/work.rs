@@ -10,10 +10,10 @@ use clap::value_parser;
 
 use super::program::{Program, ProgramOptions, Variables};
 use crate::exit::{Exit, Failure};
+use crate::options::Limits;
 use crate::output::Output;
 use crate::process::run::Observer;
 use crate::process::signals::Signals;
-use crate::options::Limits;
 use crate::tasks::work::{print_summary, watch_cluster};
 use crate::value::{Ttl, seconds, seconds_or_zero};
 

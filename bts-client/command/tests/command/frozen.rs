@@ -1,6 +1,5 @@
 //! Reads the data that release 0.1.0 has written (`tests/frozen/write`). If these tests fail, a
-//! change has broken the promises of docs/compatibility.md. Once a release has a tag, never write
-//! its archive again to make them pass.
+//! change has broken the promises of docs/compatibility.md. Never write an archive again.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +10,7 @@ use bts_core::codec::DATA_VERSION;
 
 use crate::site::{Outcome, Site, expect};
 
-const ARCHIVE: &str = "../../tests/frozen/0.1.0.tar.gz";
+const ARCHIVE: &str = "0.1.0.tar.gz";
 
 /// Commands, and all that they print.
 const CONTENTS: &[(&str, &str)] = &[
@@ -68,7 +67,7 @@ const CONTENTS: &[(&str, &str)] = &[
 
 #[tokio::test(flavor = "multi_thread")]
 async fn frozen_data_directories_have_their_contents() -> Outcome {
-    let mut site = unpack()?;
+    let mut site = unpack(ARCHIVE)?;
     let remembering = Client::start(Config::load(site.file("ann.toml"))?)?;
     assert_eq!(remembering.cluster().configuration().generation().number, 2);
     drop(remembering);
@@ -81,7 +80,7 @@ async fn frozen_data_directories_have_their_contents() -> Outcome {
 
 #[test]
 fn frozen_backup_has_its_contents() -> Outcome {
-    let mut site = unpack()?;
+    let mut site = unpack(ARCHIVE)?;
     let restore = "bts cluster restore backup.bts --cluster cluster.toml --data-dir replica-0.data";
     site.expect(&format!("rm -r replica-?.data && {restore}"), 0, "restored");
     site.prepare_restore();
@@ -90,7 +89,7 @@ fn frozen_backup_has_its_contents() -> Outcome {
 
 #[test]
 fn frozen_receipt_is_valid() -> Outcome {
-    let site = unpack()?;
+    let site = unpack(ARCHIVE)?;
     let files = r#"seq 3 > in; tac in > in.out; echo '91: 7 13' > output; grep -E '^"(ann|eve)"' cluster.toml > attesters"#;
     let verify = "bts receipt verify receipt.json --attesters attesters --task 91 --output output --file in --return in.out";
     site.expect(&format!("{files}; {verify}"), 0, "2 of 2 attesters vouch");
@@ -99,7 +98,7 @@ fn frozen_receipt_is_valid() -> Outcome {
 
 #[test]
 fn data_of_an_unknown_version_is_refused_and_untouched() -> Outcome {
-    let site = unpack()?;
+    let site = unpack(ARCHIVE)?;
     let later = DATA_VERSION + 1;
     let named = format!("data version {later}, but this program reads version {DATA_VERSION}");
     let refuses = |command: &str, code, text: &str| {
@@ -137,9 +136,10 @@ fn data_of_an_unknown_version_is_refused_and_untouched() -> Outcome {
     Ok(())
 }
 
-/// Unpacks the archive, and moves its replicas to free ports.
-fn unpack() -> Outcome<Site> {
-    let site = Site::unpack(&Path::new(env!("CARGO_MANIFEST_DIR")).join(ARCHIVE));
+/// Unpacks an archive, and moves its replicas to free ports.
+pub(crate) fn unpack(archive: &str) -> Outcome<Site> {
+    let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/frozen");
+    let site = Site::unpack(&archives.join(archive));
     let free = durable(4, &[], &[])?.addresses;
     for (index, address) in free.iter().enumerate() {
         for name in ["cluster.toml".into(), format!("replica-{index}.toml")] {
@@ -154,10 +154,15 @@ fn unpack() -> Outcome<Site> {
     Ok(site)
 }
 
-/// Starts the replicas, checks their data, and works on with it.
 fn check_cluster(site: &mut Site) -> Outcome {
     site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 0)?);
     site.until("ann cluster status", 0, "");
+    check_contents(site);
+    Ok(())
+}
+
+/// Checks the data that all archives have, and works on with it.
+pub(crate) fn check_contents(site: &Site) {
     for (command, printed) in CONTENTS {
         println!("{command}");
         expect(&site.shell(command), 0, printed);
@@ -197,5 +202,4 @@ fn check_cluster(site: &mut Site) -> Outcome {
         0,
         results,
     );
-    Ok(())
 }

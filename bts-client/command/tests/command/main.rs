@@ -11,6 +11,7 @@ mod frozen;
 mod host;
 mod job_edits;
 mod join;
+mod migration;
 mod operations;
 mod power_cuts;
 mod procedures;

@@ -152,3 +152,20 @@ impl<M: Mode> Space<M> {
 fn is_letter(tuple: &Tuple) -> bool {
     matches!(tuple.fields(), [.., Field::Text(marker), Field::Text(_)] if marker == MARKER)
 }
+
+#[cfg(test)]
+mod tests {
+    use crate::text::parse_tuple;
+    use crate::{ClaimState, Client, Config, template};
+
+    #[tokio::test]
+    async fn frozen_letter_is_kept() -> Result<(), Box<dyn std::error::Error>> {
+        let cluster = bts_cluster::Cluster::start(1, &["alice"])?;
+        let client = Client::connect(Config::load(cluster.settings("alice"))?).await?;
+        let space = client.space("default")?.without_timeout();
+        space.out(parse_tuple(crate::golden::text("dead-letter"))?).await?;
+        let listed = space.claims(template!["job", 1]).await?;
+        std::assert_matches!(&listed[0].state, ClaimState::Dead { reason } if reason == "why");
+        Ok(())
+    }
+}

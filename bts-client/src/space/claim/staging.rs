@@ -344,6 +344,14 @@ mod tests {
     use crate::seal::Protection;
     use crate::{Client, Config, template};
 
+    #[test]
+    fn frozen_note_is_kept() {
+        let StagedList { session, versions } = crate::golden::decode("commit.note");
+        let listed = versions.iter().map(|it| (it.seq.0, it.version, it.arity));
+        assert_eq!(session, Session(1));
+        assert!(listed.eq([(3, 4, 5), (6, 7, 8)]));
+    }
+
     #[tokio::test]
     async fn reserved_note_is_left_to_a_later_release() -> Result<(), Box<dyn std::error::Error>> {
         let cluster = Cluster::start(1, &["alice"])?;

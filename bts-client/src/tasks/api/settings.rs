@@ -325,7 +325,9 @@ impl<T, R> Tasks<T, R> {
         };
         let cluster = entries.shared.cluster();
         let policy = cluster.configuration().policy();
-        is_named && policy.may_take(&me, &entries.name, None) && policy.may_insert(&me, &entries.name)
+        is_named
+            && policy.may_take(&me, &entries.name, None)
+            && policy.may_insert(&me, &entries.name)
     }
 
     /// Returns the name of the queue.

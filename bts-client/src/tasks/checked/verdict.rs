@@ -31,7 +31,10 @@ pub struct Verdict {
     pub votes: Vec<Vote>,
     /// The signatures of all agreeing attesters, if the task succeeded and this client is the
     /// submitter. In listings, a task with files has no receipt.
-    #[cfg_attr(feature = "schema", schemars(with = "Option<serde_json::Map<String, serde_json::Value>>"))]
+    #[cfg_attr(
+        feature = "schema",
+        schemars(with = "Option<serde_json::Map<String, serde_json::Value>>")
+    )]
     pub receipt: Option<Receipt>,
 }
 

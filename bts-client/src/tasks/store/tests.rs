@@ -188,3 +188,33 @@ async fn signature_of_a_stranger_proves_no_outcome() -> Tested {
     assert!(log.len() == 1 && log[0].bytes == [0], "{log:?}");
     Ok(())
 }
+
+#[test]
+fn frozen_latches_are_kept() {
+    let all: super::latch::Dependencies = crate::golden::decode("task.dependencies");
+    let awaited = &all.list[0];
+    let parts = (awaited.digest.0, awaited.workers, awaited.latch.version());
+    assert_eq!(parts, ([5; 32], Some([6; 32]), 3));
+    assert!(all.are_shared && awaited.id == "a");
+    crate::golden::decode::<super::trust::Proof>("task.proof");
+}
+
+#[test]
+fn frozen_tuples_keep_their_names_and_lengths() {
+    use super::{HEARTBEAT, HEARTBEAT_FIELDS, drops, job_list, latch, presence};
+    use crate::tasks::checked;
+    use crate::tasks::record::{log, tuple};
+
+    let records = [tuple::TASK, tuple::RUN, tuple::PROPOSAL, tuple::CHARGE];
+    let all = records.map(|kind| (kind, tuple::FIELDS)).into_iter().chain([
+        (log::LOG, log::FIELDS),
+        (latch::LATCH, latch::FIELDS),
+        (job_list::JOB_LIST, job_list::FIELDS),
+        (drops::DROPS, drops::FIELDS),
+        (presence::WORKER, presence::FIELDS),
+        (HEARTBEAT, HEARTBEAT_FIELDS),
+        (checked::CHECKED, checked::FIELDS),
+    ]);
+    let all: Vec<_> = all.map(|(kind, fields)| format!("{kind} {fields}")).collect();
+    assert_eq!(all.join(", "), crate::golden::text("task.tuples"));
+}

@@ -232,6 +232,20 @@ async fn task_of_an_unknown_version_stays_untouched() -> Tested {
 }
 
 #[tokio::test]
+async fn task_of_an_unknown_version_keeps_its_id() -> Tested {
+    let (_, space) = connect("later-id").await;
+    let tasks = space.tasks::<u8, u8>("q");
+    let push = || tasks.push_with(1, Push::default().id("a"));
+    push().await?;
+    let in_version = |version: u8| move |task| with(task, vec![(VERSION, version.into())]);
+    super::change(&space, "a", in_version(2)).await?;
+    assert_matches!(push().await, Err(Error::IdInUse { .. }));
+    super::change(&space, "a", in_version(1)).await?;
+    assert!(!push().await?.is_new());
+    Ok(())
+}
+
+#[tokio::test]
 async fn only_a_retry_by_id_revives_a_cancelled_task() -> Tested {
     let tasks = queue::<u8, u8>("cancelled").await;
     let task = tasks.push(1).await?;

@@ -61,14 +61,18 @@ async fn list_spaces(State(server): Shared, body: Bytes) -> Answer {
     let spaces = spaces
         .iter()
         .map(|space| lists::space_view(&server.client, space));
-    answer(Spaces { spaces: spaces.collect() })
+    answer(Spaces {
+        spaces: spaces.collect(),
+    })
 }
 
 async fn list_keys(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let KeyPrefix { prefix } = parse(&body)?;
     let keys = server.space(&space, None, None)?.keys(&prefix).await?;
     let keys = keys.iter().map(|key| lists::key_view(&server.client, key));
-    answer(Keys { keys: keys.collect() })
+    answer(Keys {
+        keys: keys.collect(),
+    })
 }
 
 async fn watch_keys(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
@@ -87,7 +91,9 @@ async fn list_locks(State(server): Shared, Path(space): Path<String>, body: Byte
     let locks = locks
         .iter()
         .map(|lock| lists::lock_view(&server.client, lock));
-    answer(Locks { locks: locks.collect() })
+    answer(Locks {
+        locks: locks.collect(),
+    })
 }
 
 async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
@@ -159,7 +165,10 @@ async fn watch(State(server): Shared, Path(space): Path<String>, body: Bytes) ->
     let space = server.space(&space, None, None)?;
     let query = parse_template(&template.0)?.with_author();
     let events = space
-        .watch_with(query, WatchOptions::default().existing(existing).taken(taken))
+        .watch_with(
+            query,
+            WatchOptions::default().existing(existing).taken(taken),
+        )
         .await?;
     let events = events.map(move |event| match event {
         Ok(Event::Written(tuple)) => Events::Written(found(&server, Some(tuple))),
@@ -183,7 +192,11 @@ async fn get_key(
         .as_ref()
         .map(|authored| (&authored.value).into());
     let author = author(&server, current.value);
-    answer(Key { value, version: current.version, author })
+    answer(Key {
+        value,
+        version: current.version,
+        author,
+    })
 }
 
 async fn set_key(

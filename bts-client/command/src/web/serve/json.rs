@@ -9,9 +9,9 @@ use bts_client::tasks::FailureReason;
 use bts_client::text::ParseError;
 use bts_client::{Effect, Error, ErrorKind};
 use futures_util::{Stream, StreamExt};
-use serde::de::DeserializeOwned;
 use schemars::JsonSchema;
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::json;
 
 pub(super) const JSON: &str = "application/json";

@@ -52,7 +52,10 @@ fn components() -> String {
         Events KeyEvents Finished);
     let with = &mut written;
     for (name, response) in [
-        ("Queue", response(with, JSON, PhantomData::<answers::OneQueue>)),
+        (
+            "Queue",
+            response(with, JSON, PhantomData::<answers::OneQueue>),
+        ),
         ("Task", response(with, JSON, PhantomData::<Task<Author>>)),
         ("Result", response(with, JSON, PhantomData::<Outcome>)),
         ("Error", response(with, JSON, PhantomData::<Problem>)),

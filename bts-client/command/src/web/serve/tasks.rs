@@ -86,8 +86,9 @@ async fn counts(State(server): Shared, Path(names): Path<Names>, body: Bytes) ->
     let Empty {} = parse(&body)?;
     let queue = server.queue(&names, None)?;
     answer(OneQueue {
- queue: (&queue.info().await?).into(),
- hint: queue.hint().await })
+        queue: (&queue.info().await?).into(),
+        hint: queue.hint().await,
+    })
 }
 
 async fn clear(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {

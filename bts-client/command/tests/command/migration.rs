@@ -1,0 +1,104 @@
+//! Migrates the data that commit 7941c24b has written (`tests/frozen/write-23`).
+
+use bts_cluster::Cluster;
+
+use crate::frozen::{check_contents, unpack};
+use crate::site::{Outcome, Site, expect};
+
+const ARCHIVE: &str = "format-23.tar.gz";
+const DIRECTORIES: &str = "replica-0=replica-0.data replica-1=replica-1.data replica-2=replica-2.data replica-3=replica-3.data";
+const LIST: &str = "find backup.bts replica-?.data -type f -exec cksum {} + | sort";
+
+/// Commands, and all that they print.
+const CONTENTS: &[(&str, &str)] = &[
+    (
+        r#"bob rdp --all --author '("back", _)'"#,
+        "(\"back\", 1) without author\n",
+    ),
+    (
+        r#"bob inp --field 1 '("large back", _)' | uniq -c | tr -d ' '"#,
+        "20000back\n",
+    ),
+    (
+        r#"bob --space safe --sealed bob inp --author '("pin", int)'"#,
+        "(\"pin\", 1234) without author\n",
+    ),
+    ("bob tasks wait trusted signed", "signed\n"),
+    ("bob tasks logs trusted signed", "signed log\n"),
+    (
+        "seq 2 | bob tasks map squares --job night --resume -j 0 -- expr {} '*' {}",
+        "1\n4\n",
+    ),
+    // Saving the returned file releases it, but not the large result.
+    (
+        "bob tasks wait counts --job big | tail -n 1 && cat 9000.out",
+        "9000\nfile\n",
+    ),
+    ("bob tasks wait counts --job big | wc -l", "9000\n"),
+    (
+        "eve tasks work sums --until-empty -- cat >/dev/null && bob tasks wait sums all",
+        "all\n",
+    ),
+];
+
+#[test]
+fn migration_carries_a_backup_over() -> Outcome {
+    migrate("backup.bts")
+}
+
+#[test]
+fn migration_carries_data_directories_over() -> Outcome {
+    migrate(DIRECTORIES)
+}
+
+#[test]
+fn old_data_is_refused_with_the_name_of_the_migration() -> Outcome {
+    let site = unpack(ARCHIVE)?;
+    let advice = "Convert it with `bts cluster migrate`";
+    site.expect("timeout 60 bts replica --config replica-0.toml", 1, advice);
+    let restore = "bts cluster restore backup.bts --cluster cluster.toml --data-dir new";
+    site.expect(restore, 2, advice);
+    site.expect("ann cluster migrate backup.bts new.bts", 0, "saved");
+    site.expect("ann cluster migrate backup.bts new.bts", 2, "exists");
+    site.expect("ann cluster migrate new.bts x.bts", 2, "needs no migration");
+    let cut = "head -c 100000 backup.bts >cut.bts; ann cluster migrate cut.bts x.bts";
+    site.expect(cut, 2, "not a complete backup");
+    site.expect("ls -A | grep -c 'x.bts\\|unfinished'", 1, "0");
+    Ok(())
+}
+
+fn migrate(source: &str) -> Outcome {
+    let mut site = unpack(ARCHIVE)?;
+    let before = site.expect(LIST, 0, "");
+    let migrate = format!("ann cluster migrate {source} new.bts");
+    site.expect(&migrate, 0, "bob must run `bts tasks migrate`");
+    assert_eq!(site.expect(LIST, 0, ""), before);
+    let restore = "bts cluster restore new.bts --cluster cluster.toml --data-dir replica-0.data";
+    site.expect(&format!("rm -r replica-?.data && {restore}"), 0, "restored");
+    site.prepare_restore();
+    site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 0)?);
+    site.until("ann cluster status", 0, "");
+    renew_tasks(&site);
+    for (command, printed) in CONTENTS {
+        println!("{command}");
+        expect(&site.shell(command), 0, printed);
+    }
+    check_contents(&site);
+    Ok(())
+}
+
+fn renew_tasks(site: &Site) {
+    // Not even a worker with the submitter's key runs or deletes a held task.
+    let work = "bob tasks work jobs --idle-timeout 1 -- false";
+    site.expect(work, 0, "0 tasks");
+    site.expect("bob tasks migrate", 1, "name them with --workers");
+    let again = "bob tasks migrate --workers eve";
+    site.expect(again, 1, "waits for a task that ann has not migrated");
+    site.expect("ann tasks migrate", 0, "40 migrated, 0 left");
+    // ann has answered this task, although bob trusted only eve.
+    let forged = "task forged of queue \"trusted\": none of the --workers has signed its result";
+    assert!(site.expect(again, 1, forged).contains("1 migrated, 1 left"));
+    site.expect("bob tasks wait trusted forged", 2, "");
+    site.expect("ann tasks cancel jobs bob/blocked", 1, "");
+    site.expect("eve tasks migrate", 0, "0 migrated, 0 left");
+}
