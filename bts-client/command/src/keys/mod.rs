@@ -5,16 +5,15 @@ pub(crate) mod lists;
 
 use bts_client::keys::{KeyChange, KeyEvent, Versioned};
 use bts_client::text::escape_json;
-use bts_client::text::json::field_value;
 use bts_client::views::{self, Author};
 use bts_client::{Authored, Client, Field, Space};
 use clap::Subcommand;
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::hold::HeldValue;
-use crate::authors::{self, ShowAuthors};
+use crate::authors::ShowAuthors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::value::{self, Ttl};

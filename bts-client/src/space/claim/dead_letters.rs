@@ -163,7 +163,9 @@ mod tests {
         let cluster = bts_cluster::Cluster::start(1, &["alice"])?;
         let client = Client::connect(Config::load(cluster.settings("alice"))?).await?;
         let space = client.space("default")?.without_timeout();
-        space.out(parse_tuple(crate::golden::text("dead-letter"))?).await?;
+        space
+            .out(parse_tuple(crate::golden::text("dead-letter"))?)
+            .await?;
         let listed = space.claims(template!["job", 1]).await?;
         std::assert_matches!(&listed[0].state, ClaimState::Dead { reason } if reason == "why");
         Ok(())

@@ -191,7 +191,7 @@ async fn signature_of_a_stranger_proves_no_outcome() -> Tested {
 
 #[test]
 fn frozen_latches_are_kept() {
-    let all: super::latch::Dependencies = crate::golden::decode("task.dependencies");
+    let all: Dependencies = crate::golden::decode("task.dependencies");
     let awaited = &all.list[0];
     let parts = (awaited.digest.0, awaited.workers, awaited.latch.version());
     assert_eq!(parts, ([5; 32], Some([6; 32]), 3));
@@ -206,15 +206,20 @@ fn frozen_tuples_keep_their_names_and_lengths() {
     use crate::tasks::record::{log, tuple};
 
     let records = [tuple::TASK, tuple::RUN, tuple::PROPOSAL, tuple::CHARGE];
-    let all = records.map(|kind| (kind, tuple::FIELDS)).into_iter().chain([
-        (log::LOG, log::FIELDS),
-        (latch::LATCH, latch::FIELDS),
-        (job_list::JOB_LIST, job_list::FIELDS),
-        (drops::DROPS, drops::FIELDS),
-        (presence::WORKER, presence::FIELDS),
-        (HEARTBEAT, HEARTBEAT_FIELDS),
-        (checked::CHECKED, checked::FIELDS),
-    ]);
-    let all: Vec<_> = all.map(|(kind, fields)| format!("{kind} {fields}")).collect();
+    let all = records
+        .map(|kind| (kind, tuple::FIELDS))
+        .into_iter()
+        .chain([
+            (log::LOG, log::FIELDS),
+            (latch::LATCH, latch::FIELDS),
+            (job_list::JOB_LIST, job_list::FIELDS),
+            (drops::DROPS, drops::FIELDS),
+            (presence::WORKER, presence::FIELDS),
+            (HEARTBEAT, HEARTBEAT_FIELDS),
+            (checked::CHECKED, checked::FIELDS),
+        ]);
+    let all: Vec<_> = all
+        .map(|(kind, fields)| format!("{kind} {fields}"))
+        .collect();
     assert_eq!(all.join(", "), crate::golden::text("task.tuples"));
 }

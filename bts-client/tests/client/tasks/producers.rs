@@ -238,9 +238,9 @@ async fn task_of_an_unknown_version_keeps_its_id() -> Tested {
     let push = || tasks.push_with(1, Push::default().id("a"));
     push().await?;
     let in_version = |version: u8| move |task| with(task, vec![(VERSION, version.into())]);
-    super::change(&space, "a", in_version(2)).await?;
+    change(&space, "a", in_version(2)).await?;
     assert_matches!(push().await, Err(Error::IdInUse { .. }));
-    super::change(&space, "a", in_version(1)).await?;
+    change(&space, "a", in_version(1)).await?;
     assert!(!push().await?.is_new());
     Ok(())
 }
