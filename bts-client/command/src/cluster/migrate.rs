@@ -55,5 +55,5 @@ pub(crate) async fn tasks(
     } else {
         format!("{migrated} migrated, {left} left")
     })?;
-    Ok(if left == 0 { Exit::Done } else { Exit::Failed })
+    Ok(if left == 0 { Exit::Done } else { Exit::NotFound })
 }

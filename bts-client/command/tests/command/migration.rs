@@ -99,6 +99,6 @@ fn renew_tasks(site: &Site) {
     let forged = "task forged of queue \"trusted\": none of the --workers has signed its result";
     assert!(site.expect(again, 1, forged).contains("1 migrated, 1 left"));
     site.expect("bob tasks wait trusted forged", 2, "");
-    site.expect("ann tasks cancel jobs bob/blocked", 1, "");
+    site.expect("ann tasks cancel jobs bob/blocked", 4, "permission denied");
     site.expect("eve tasks migrate", 0, "0 migrated, 0 left");
 }

@@ -174,9 +174,9 @@ requests! {
     }
 }
 
-/// The text of a field. A `Value` would turn large integers into floats.
+// The text of a field. A `Value` would turn large integers into floats.
 #[derive(Deserialize, JsonSchema)]
-#[schemars(transparent)]
+#[schemars(inline, rename = "FieldText")]
 pub(super) struct Field(#[schemars(with = "views::Field")] Box<RawValue>);
 
 impl Field {
