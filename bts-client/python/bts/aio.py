@@ -319,7 +319,7 @@ class Space:
         `GiveUp`, `RetryAfter` and `Declined`. If a call is stopped, a coroutine is cancelled, but a synchronous function keeps its
         slot until it returns.
 
-        With asyncio, coroutines run in the current event loop, cancelling the call puts the running tuples back, and the
+        With `bts.aio`, coroutines run in the current event loop, cancelling the call puts the running tuples back, and the
         worker handles no signals. A blocking call in the main thread treats SIGTERM and Ctrl-C like `Stopper.stop`, and raises
         `KeyboardInterrupt` after Ctrl-C.
 
