@@ -139,11 +139,13 @@ pub struct Working {
     pub claim_ttl: Option<Duration>,
 }
 
-/// Calls the method of each option that has a value. Method and option have the same name.
+/// Calls the method of each option that has a value. Method and option have the same name. The
+/// caller handles the options after the semicolon. A forgotten option does not compile.
 macro_rules! set {
-    ($target:ident, $options:ident: $($name:ident),*) => {{
+    ($target:ident, $options:ident: $($name:ident),* $(; $($other:ident),*)?) => {{
+        let Self { $($name,)* $($($other: _),*)? } = *$options;
         let mut target = $target;
-        $(if let Some(value) = $options.$name {
+        $(if let Some(value) = $name {
             target = target.$name(value.into());
         })*
         target
@@ -179,22 +181,30 @@ impl Signers {
         mut queue: Queue,
         keys_of: impl Fn(&[String]) -> Result<Vec<PublicKey>, E>,
     ) -> Result<Queue, E> {
-        if let Some(workers) = &self.workers {
+        let Self {
+            workers,
+            attesters,
+            agree,
+            deadline,
+        } = self;
+        if let Some(workers) = workers {
             queue = queue.with_workers(keys_of(workers)?);
         }
-        if self.attesters.is_none() && self.agree.is_none() && self.deadline.is_none() {
+        if attesters.is_none() && agree.is_none() && deadline.is_none() {
             return Ok(queue);
         }
-        let check = Check::by(keys_of(self.attesters.as_deref().unwrap_or_default())?);
-        let deadline = self.deadline.map(Duration::from);
-        Ok(queue.checked(check.agree(self.agree).deadline(deadline))?)
+        let check = Check::by(keys_of(attesters.as_deref().unwrap_or_default())?);
+        let deadline = deadline.map(Duration::from);
+        Ok(queue.checked(check.agree(*agree).deadline(deadline))?)
     }
 }
 
 impl Schedule {
     pub fn push(&self) -> Push {
         let push = Push::default().priority(self.priority).after(&self.after);
-        self.id.iter().fold(set!(push, self: delay), Push::id)
+        self.id
+            .iter()
+            .fold(set!(push, self: delay; id, priority, after), Push::id)
     }
 }
 
@@ -206,7 +216,7 @@ impl Working {
         if self.until_empty {
             worker = worker.until_empty();
         }
-        set!(worker, self: slots, memory, idle_timeout, grace, results_max, claim_ttl)
+        set!(worker, self: slots, memory, idle_timeout, grace, results_max, claim_ttl; files_from_anybody, until_empty)
     }
 }
 

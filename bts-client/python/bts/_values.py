@@ -207,7 +207,7 @@ def queue_info(view: dict[str, Any]) -> QueueInfo:
 
 
 def from_view(record: type[_T], view: dict[str, Any]) -> _T:
-    """Return the named tuple with its members of a JSON view. A tuple cannot grow with the view, because programs unpack it."""
+    """Return the named tuple with its members of a JSON view. A named tuple must not gain members, because programs unpack it."""
     return record(**{name: view[name] for name in vars(record)["_fields"]})
 
 

@@ -11,7 +11,7 @@ use pyo3::types::PyDict;
 
 use crate::convert::{ClaimTtl, Seconds};
 
-/// The keywords of a call. A missing keyword counts as `None`.
+/// The keywords of a call. A missing keyword counts as `None`. Reading a keyword removes it.
 pub(crate) struct Keywords<'a, 'py>(pub(crate) Option<&'a Bound<'py, PyDict>>);
 
 impl<'py> Keywords<'_, 'py> {
@@ -112,6 +112,9 @@ impl<'py> Keywords<'_, 'py> {
 
     pub(crate) fn get<T: FromPyObjectOwned<'py>>(&self, name: &str) -> PyResult<Option<T>> {
         let value = self.0.map(|all| all.get_item(name)).transpose()?.flatten();
+        if let Some(all) = self.0.filter(|_| value.is_some()) {
+            all.del_item(name)?;
+        }
         let Some(value) = value.filter(|value| !value.is_none()) else {
             return Ok(None);
         };
@@ -122,6 +125,17 @@ impl<'py> Keywords<'_, 'py> {
             }
             error
         })
+    }
+
+    /// Fails if a keyword was not read, because its setting would have no effect.
+    pub(crate) fn finish(self) -> PyResult<()> {
+        match self.0.filter(|rest| !rest.is_empty()) {
+            Some(rest) => Err(PyTypeError::new_err(format!(
+                "unknown keywords: {}",
+                rest.keys()
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn seconds<T>(&self, name: &str, wrap: fn(std::time::Duration) -> T) -> PyResult<Option<T>> {

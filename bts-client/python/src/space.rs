@@ -458,7 +458,7 @@ impl Space {
             client: self.client.clone(),
             tasks: self.unsealed()?.tasks(name),
         };
-        Ok(queue.with(&Keywords(options))?)
+        Ok(queue.with(Keywords(options))?)
     }
 
     /// The call returns a list of views as JSON.

@@ -71,6 +71,7 @@ impl Queue {
         let names = [Push::sending, Push::returning, Push::returning_optional];
         let push = options.with_names(push, names)?;
         let tasks = options.needs()?.apply(self.tasks.clone());
+        options.finish()?;
         let values: Vec<_> = values.into_iter().map(|value| value.0).collect();
         Ok(call!(self, |queue| {
             let tasks = tasks.push_all_with(values, push).await?;
@@ -150,6 +151,7 @@ impl Queue {
         let Client { runtime, client } = self.client.clone();
         let slots = (working.slots).map_or_else(crate::processors, NonZeroUsize::get);
         let calls_max = options.get("calls_max")?.unwrap_or(usize::MAX).max(1);
+        options.finish()?;
         let worker = working.apply(worker);
         Ok(Worker::start(runtime, client, worker, slots, calls_max))
     }
@@ -221,7 +223,7 @@ impl Queue {
 
 impl Queue {
     /// Returns the queue with the settings of `Space.queue`.
-    pub(crate) fn with(mut self, options: &Keywords<'_, '_>) -> Result<Self, Failure> {
+    pub(crate) fn with(mut self, options: Keywords<'_, '_>) -> Result<Self, Failure> {
         let keys_of = |names: &[String]| Ok::<_, Failure>(self.client.keys_of(names)?);
         let mut tasks = options.limits()?.apply(self.tasks);
         tasks = options.retention()?.apply(tasks);
@@ -240,6 +242,7 @@ impl Queue {
             tasks = tasks.program(program);
         }
         self.tasks = tasks.with_files(options.files()?);
+        options.finish()?;
         Ok(self)
     }
 

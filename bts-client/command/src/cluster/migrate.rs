@@ -33,17 +33,34 @@ pub(crate) fn data(options: &Rescue, settings: &Path, output: &Output) -> Result
     Ok(Exit::Done)
 }
 
+#[derive(Debug, clap::Args)]
+pub(crate) struct MigrateTasks {
+    /// Migrate only the queues with this name, for example because they trusted other workers
+    queue: Option<String>,
+    /// The named workers for the tasks that were pushed with `trust`
+    #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
+    workers: Option<Vec<String>>,
+    /// If none of the --workers has finished such a task, discard its outcome, and mark it as
+    /// cancelled. `retry` then runs the task again
+    #[arg(long, requires = "workers")]
+    cancel_untrusted: bool,
+}
+
 /// Renews the tasks of this client in all spaces.
 pub(crate) async fn tasks(
     client: &Client,
-    workers: Option<&[String]>,
+    options: &MigrateTasks,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let workers = workers.map(|names| authors::resolve_all(client, names));
-    let workers = workers.transpose()?;
+    let resolve = |names| authors::resolve_all(client, names);
+    let choices = format23::Choices {
+        queue: options.queue.clone(),
+        workers: options.workers.as_deref().map(resolve).transpose()?,
+        cancels_untrusted: options.cancel_untrusted,
+    };
     let (mut migrated, mut left) = (0, 0);
     for space in client.spaces().await? {
-        let renewed = format23::migrate(&client.space(&space.name)?, workers.as_deref()).await?;
+        let renewed = format23::migrate(&client.space(&space.name)?, &choices).await?;
         for why in &renewed.left {
             output.message(&format!("space {:?}: {why}", space.name));
         }
@@ -55,5 +72,9 @@ pub(crate) async fn tasks(
     } else {
         format!("{migrated} migrated, {left} left")
     })?;
-    Ok(if left == 0 { Exit::Done } else { Exit::NotFound })
+    Ok(if left == 0 {
+        Exit::Done
+    } else {
+        Exit::NotFound
+    })
 }

@@ -8,6 +8,7 @@ use bts_client::tasks::{Files, Resume, TaskState};
 use clap::{Args, Subcommand};
 
 use super::wrapper::SandboxOptions;
+use crate::cluster::migrate::MigrateTasks;
 use crate::options::{Limits, Needs, Retention, Schedule, Signers, Working, one_of};
 use crate::value::seconds;
 
@@ -210,11 +211,7 @@ pub(crate) enum Command {
     ///
     /// Until then, no client runs or reads these tasks. The exit code is 1 if a task is left, and
     /// stderr says why. You can repeat the command.
-    Migrate {
-        /// The named workers for the tasks that were pushed with `trust`
-        #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
-        workers: Option<Vec<String>>,
-    },
+    Migrate(MigrateTasks),
 }
 
 #[derive(Debug, Args)]

@@ -107,9 +107,7 @@ pub(crate) async fn run(
         Command::Rm { queue, ids, .. } => {
             Intervention::Remove.apply(&named(queue), ids, output).await
         }
-        Command::Migrate { workers } => {
-            crate::cluster::migrate::tasks(client, workers.as_deref(), output).await
-        }
+        Command::Migrate(options) => crate::cluster::migrate::tasks(client, options, output).await,
         Command::Clear { queue } => manage::clear(&named(queue), output).await,
     }
 }

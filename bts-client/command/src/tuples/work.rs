@@ -92,13 +92,18 @@ impl WorkOptions {
         if let Some(slots) = self.slots {
             worker = worker.slots(slots.get());
         }
-        if let Some(attempts) = self.limits.attempts {
+        let Limits {
+            attempts,
+            backoff,
+            time_limit,
+        } = self.limits;
+        if let Some(attempts) = attempts {
             worker = worker.attempts(attempts.get());
         }
-        if let Some(backoff) = self.limits.backoff {
+        if let Some(backoff) = backoff {
             worker = worker.backoff(backoff.0);
         }
-        if let Some(limit) = self.limits.time_limit {
+        if let Some(limit) = time_limit {
             worker = worker.time_limit(limit.0);
         }
         if self.until_empty {

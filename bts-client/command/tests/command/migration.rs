@@ -1,5 +1,7 @@
 //! Migrates the data that commit 7941c24b has written (`tests/frozen/write-23`).
 
+use bts_client::template::Pattern;
+use bts_client::{Field, Template, Tuple};
 use bts_cluster::Cluster;
 
 use crate::frozen::{check_contents, unpack};
@@ -67,7 +69,44 @@ fn old_data_is_refused_with_the_name_of_the_migration() -> Outcome {
     Ok(())
 }
 
+/// Format 23 did not sign failures, and ann has written the last version of this task.
+#[tokio::test(flavor = "multi_thread")]
+async fn migration_signs_no_failure_of_an_untrusted_client() -> Outcome {
+    let site = restore("backup.bts")?;
+    let mut held = vec![Pattern::Any; 16];
+    held[3] = Pattern::Exact("forged".into());
+    let fail = |mut task: Tuple| {
+        if let Field::Text(record) = &mut task.0[13] {
+            *record = record.replace(r#""status":"done""#, r#""status":{"failed":"gave_up"}"#);
+        }
+        task.0[4] = "failed".into();
+        task
+    };
+    let space = site.client("bob").await.space("default")?;
+    space.swap(Template::new(held), fail).await?;
+    let migrate = "bob tasks migrate trusted --workers eve";
+    site.expect(migrate, 1, "none of the --workers has signed its outcome");
+    site.expect(&format!("{migrate} --cancel-untrusted"), 0, "1 migrated");
+    site.expect("bob tasks wait trusted forged", 1, "cancelled");
+    let again =
+        "bob tasks retry trusted forged && eve tasks work trusted --until-empty -- echo new";
+    site.expect(again, 0, "1 task finished");
+    site.expect("bob tasks wait trusted forged", 0, "new");
+    Ok(())
+}
+
 fn migrate(source: &str) -> Outcome {
+    let site = restore(source)?;
+    renew_tasks(&site);
+    for (command, printed) in CONTENTS {
+        println!("{command}");
+        expect(&site.shell(command), 0, printed);
+    }
+    check_contents(&site);
+    Ok(())
+}
+
+fn restore(source: &str) -> Outcome<Site> {
     let mut site = unpack(ARCHIVE)?;
     let before = site.expect(LIST, 0, "");
     let migrate = format!("ann cluster migrate {source} new.bts");
@@ -78,13 +117,7 @@ fn migrate(source: &str) -> Outcome {
     site.prepare_restore();
     site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 0)?);
     site.until("ann cluster status", 0, "");
-    renew_tasks(&site);
-    for (command, printed) in CONTENTS {
-        println!("{command}");
-        expect(&site.shell(command), 0, printed);
-    }
-    check_contents(&site);
-    Ok(())
+    Ok(site)
 }
 
 fn renew_tasks(site: &Site) {
@@ -96,7 +129,7 @@ fn renew_tasks(site: &Site) {
     site.expect(again, 1, "waits for a task that ann has not migrated");
     site.expect("ann tasks migrate", 0, "40 migrated, 0 left");
     // ann has answered this task, although bob trusted only eve.
-    let forged = "task forged of queue \"trusted\": none of the --workers has signed its result";
+    let forged = "task forged of queue \"trusted\": none of the --workers has signed its outcome";
     assert!(site.expect(again, 1, forged).contains("1 migrated, 1 left"));
     site.expect("bob tasks wait trusted forged", 2, "");
     site.expect("ann tasks cancel jobs bob/blocked", 4, "permission denied");

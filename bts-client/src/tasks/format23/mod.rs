@@ -14,14 +14,17 @@ use bts_core::content::NewTuple;
 use bts_core::ids::{ClusterId, PublicKey, VersionId};
 
 use record::OldTask;
-pub use renew::{Renewed, migrate};
+pub use renew::{Choices, Renewed, migrate};
 
 use super::checked;
 use super::record::Parent;
 use super::record::log::{LOG, Page};
-use super::record::tuple::{self, CHARGE, HELD_VERSION, Position, TASK, VERSION};
+use super::record::tuple::{self, CHARGE, HELD_VERSION, Position, TASK};
 use crate::access::Access;
 use crate::tuple::{Field, Tuple};
+
+/// The version of all task records of format 23.
+const OLD_VERSION: u64 = 1;
 
 /// Returns the new form of a content, and its author, if the content belongs to a task queue and
 /// must change.
@@ -39,12 +42,13 @@ pub(crate) fn convert(
         new.tuple.0.push("".into());
         return Page::parse(&new.tuple).is_some().then_some((*signer, new));
     }
-    if *version != VERSION.into() {
+    if *version != OLD_VERSION.into() {
         return None;
     }
     let attributes = new.attributes.as_mut()?;
     if kind == CHARGE {
-        // A submitter now takes all charges of a task, but this one keeps a large result alive.
+        // A large result expires with this charge. Nobody may take it, because a submitter now
+        // takes all charges of a task when it has saved the files.
         attributes.take = Some(Vec::new());
         let is_of_result = old.tuple.0.get(Position::State as usize)? == &"result".into();
         return (is_of_result && old.tuple.arity() == tuple::FIELDS).then_some((*signer, new));
@@ -63,7 +67,8 @@ pub(crate) fn convert(
         // Only the submitter changes a checked task.
         (*signer == submitter).then_some(())?;
     } else {
-        let lists = codec::encode(&(access.read, access.take));
+        let writer = (!attributes.state.is_anonymous()).then_some(*signer);
+        let lists = codec::encode(&(access.read, access.take, writer));
         new.tuple.0[Position::Reserve as usize] = Field::Bytes(lists);
         attributes.read = Some(vec![submitter]);
         attributes.take = Some(vec![submitter]);

@@ -122,8 +122,7 @@ impl OldTask {
         let output = (task.status == Status::Done).then(|| hash(&task.output));
         let finisher = signer(digest, &Signed::Result(output), &task.history.signature);
         if history.is_invalidated {
-            (task.status, task.output) = (Status::Cancelled, false.into());
-            task.history.errors = vec![CANCELLED.into()];
+            cancel(&mut task);
         }
         if let Some((reused, ended)) = history.reused.zip(task.history.ended) {
             let retention_ms = task.terms.limits.on(task.history.limits).retention_ms();
@@ -176,6 +175,12 @@ impl Awaited {
         let (output, signature): (_, String) = codec::decode_payload(proof).ok()?;
         signer(self.digest, &Signed::Result(output), &signature)
     }
+}
+
+/// Discards the outcome of a finished task, so that a retry or a resume runs the task again.
+pub(super) fn cancel(task: &mut Task) {
+    (task.status, task.output) = (Status::Cancelled, false.into());
+    (task.history.errors, task.history.report) = (vec![CANCELLED.into()], String::new());
 }
 
 fn text(tuple: &Tuple, position: usize) -> Option<&str> {

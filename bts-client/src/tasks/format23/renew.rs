@@ -26,6 +26,17 @@ use crate::tasks::store::latch::{self, Awaited, Dependencies};
 use crate::tasks::store::{CONCURRENT, Queue, Signed, Stored, hash_of_access};
 use crate::tuple::Field;
 
+/// The choices of a submitter.
+#[derive(Debug)]
+pub struct Choices {
+    /// The only queue to migrate.
+    pub queue: Option<String>,
+    /// The named workers of the tasks whose results had to come from trusted clients.
+    pub workers: Option<Vec<PublicKey>>,
+    /// Whether to cancel such a task if another client has finished it.
+    pub cancels_untrusted: bool,
+}
+
 /// The result of [`migrate`].
 #[derive(Debug, Default)]
 pub struct Renewed {
@@ -37,6 +48,8 @@ pub struct Renewed {
 struct Held {
     version: VersionId,
     hash: ContentHash,
+    /// The author of the last version before the migration.
+    writer: Option<PublicKey>,
     access: Access,
     queue: Queue,
     old: OldTask,
@@ -53,11 +66,29 @@ struct Waits {
     hopeless: Option<Awaited>,
 }
 
-/// The inner error says why a task stays held.
-type Attempt<T = ()> = Result<Result<T, String>, Error>;
+/// Why a task was not renewed.
+enum Stop {
+    /// The task stays held, and the migration continues.
+    Left(String),
+    Failed(Error),
+}
 
-/// Renews the tasks that this client key has submitted in a space. A task whose results had to come
-/// from trusted clients gets `workers` as its named workers, and stays held without them.
+impl Stop {
+    fn left(self) -> Result<Option<String>, Error> {
+        match self {
+            Self::Left(why) => Ok(Some(why)),
+            Self::Failed(error) => Err(error),
+        }
+    }
+}
+
+impl From<Error> for Stop {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+/// Renews the tasks that this client key has submitted in a space.
 ///
 /// # Errors
 ///
@@ -66,8 +97,9 @@ type Attempt<T = ()> = Result<Result<T, String>, Error>;
 /// # Cancel safety
 ///
 /// After the future is dropped, the call may have done any part of its work.
-pub async fn migrate(space: &Space, workers: Option<&[PublicKey]>) -> Result<Renewed, Error> {
+pub async fn migrate(space: &Space, choices: &Choices) -> Result<Renewed, Error> {
     let mut rest = Box::pin(calls::run(list(space))).await?;
+    rest.retain(|held| choices.queue.iter().all(|name| *name == held.queue.name));
     let trusting = rest.iter().filter(|held| held.old.is_trusting);
     let guarded: BTreeSet<_> = trusting
         .flat_map(|held| held.waits.entries.iter().cloned())
@@ -84,18 +116,15 @@ pub async fn migrate(space: &Space, workers: Option<&[PublicKey]>) -> Result<Ren
         }
         let renew = async |mut held: Held| {
             held.old.is_trusting |= guarded.contains(&held.version.at(0));
-            let (name, is_run) = held.describe();
-            let done = Box::pin(calls::run(held.renew(workers))).await?;
-            Ok::<_, Error>(
-                done.map(|()| !is_run)
-                    .map_err(|why| format!("{name}: {why}")),
-            )
+            let described = held.describe();
+            let renewing = async { held.renew(choices).await.map(|()| None).or_else(Stop::left) };
+            Ok::<_, Error>((described, Box::pin(calls::run(renewing)).await?))
         };
         let mut outcomes = stream::iter(next).map(renew).buffered(CONCURRENT);
-        while let Some(outcome) = outcomes.try_next().await? {
-            match outcome {
-                Ok(counts) => renewed.tasks += u64::from(counts),
-                Err(why) => renewed.left.push(why),
+        while let Some(((name, is_run), left)) = outcomes.try_next().await? {
+            match left {
+                None => renewed.tasks += u64::from(!is_run),
+                Some(why) => renewed.left.push(format!("{name}: {why}")),
             }
         }
     }
@@ -125,14 +154,16 @@ async fn list(space: &Space) -> Result<Vec<Held>, Error> {
 impl Held {
     fn verify(space: &Space, found: &FoundVersion) -> Option<Self> {
         let mut access = Access::of(found);
+        let mut writer = None;
         if let Some(lists) = found.tuple.0.get(Position::Reserve as usize) {
-            (access.read, access.take) = codec::decode_payload(bytes_of(lists)).ok()?;
+            (access.read, access.take, writer) = codec::decode_payload(bytes_of(lists)).ok()?;
         }
         let cluster = space.entries.shared.config.cluster.id();
         let old = OldTask::verify(cluster, &found.id, &found.tuple, &access)?;
         (found.id.creator() == Some(&found.signer)).then(|| Self {
             version: found.id.clone(),
             hash: found.hash,
+            writer,
             access,
             queue: Queue::new(space, &old.queue),
             old,
@@ -155,9 +186,18 @@ impl Held {
                 self.waits.entries = task.roster.round.runs.clone();
                 return Ok(self);
             }
-            Record::Ordinary(task) if task.history.dependencies_left == 0 => return Ok(self),
             Record::Ordinary(task) => task,
         };
+        // The history is not signed, so a trusting task checks all its dependencies again.
+        let checks_all = self.old.is_trusting && task.state() != TaskState::Done;
+        let needed = if checks_all {
+            usize::MAX
+        } else {
+            task.history.dependencies_left
+        };
+        if needed == 0 || !task.has_dependencies() {
+            return Ok(self);
+        }
         let field = self
             .queue
             .download_submitted(&self.version, &task.dependencies);
@@ -172,7 +212,7 @@ impl Held {
             reason: "its dependencies cannot be read".into(),
         })?;
         self.waits.are_shared = are_shared;
-        for awaited in list.into_iter().take(task.history.dependencies_left) {
+        for awaited in list.into_iter().take(needed) {
             let entries = self.queue.entries();
             let latch = entries.find_entry(&awaited.latch, latch::FIELDS).await?;
             calls::note_progress();
@@ -199,11 +239,9 @@ impl Held {
         Ok(self)
     }
 
-    async fn renew(mut self, workers: Option<&[PublicKey]>) -> Attempt {
-        if self.old.is_trusting
-            && let Err(why) = self.name_workers(workers)
-        {
-            return Ok(Err(why.into()));
+    async fn renew(mut self, choices: &Choices) -> Result<(), Stop> {
+        if self.old.is_trusting {
+            self.name_workers(choices)?;
         }
         match &self.old.record {
             Record::Ordinary(task) => self.renew_ordinary(task.clone()).await,
@@ -211,44 +249,52 @@ impl Held {
         }
     }
 
-    fn name_workers(&mut self, workers: Option<&[PublicKey]>) -> Result<(), &'static str> {
-        let workers = workers.ok_or("it trusted only some workers: name them with --workers")?;
+    /// Restricts the task to the trusted workers, and checks that one of them has finished it.
+    fn name_workers(&mut self, choices: &Choices) -> Result<(), Stop> {
+        let Some(workers) = &choices.workers else {
+            return left("it trusted only some workers: name them with --workers");
+        };
         let allowed = workers.iter().filter(|it| self.access.lets_take(**it));
         let all: BTreeSet<_> = allowed.copied().chain([self.queue.me()]).collect();
-        if let Record::Ordinary(task) = &self.old.record
-            && task.state() == TaskState::Done
-            && !self.old.finisher.is_some_and(|it| all.contains(&it))
+        if let Record::Ordinary(task) = &mut self.old.record
+            && task.is_finished()
         {
-            return Err("none of the --workers has signed its result");
+            // Format 23 has no signatures of failures.
+            let finisher = match task.state() {
+                TaskState::Done => self.old.finisher,
+                _ => self.writer.filter(|_| !task.history.is_passed_on),
+            };
+            if !finisher.is_some_and(|it| all.contains(&it)) {
+                if !choices.cancels_untrusted {
+                    return left(
+                        "none of the --workers has signed its outcome: name its worker, or add --cancel-untrusted",
+                    );
+                }
+                record::cancel(task);
+            }
         }
         self.access.take = Some(all.into_iter().collect());
         Ok(())
     }
 
-    async fn renew_checked(&self, task: Checked) -> Attempt {
+    async fn renew_checked(&self, task: Checked) -> Result<(), Stop> {
         let group = task.terms.group.as_ref();
-        if let Err(why) = self.bind(&task.id, group, checked::FIELDS).await? {
-            return Ok(Err(why));
-        }
+        self.bind(&task.id, group, checked::FIELDS).await?;
         let mut entry = Entry {
             version: self.version.clone(),
             hash: self.hash,
             access: self.access.clone(),
             task: task.clone(),
         };
-        Ok(won(entry.replace(&self.queue, Some(task)).await?))
+        won(entry.replace(&self.queue, Some(task)).await?)
     }
 
-    async fn renew_ordinary(&self, mut task: Task) -> Attempt {
+    async fn renew_ordinary(&self, mut task: Task) -> Result<(), Stop> {
         let queue = &self.queue;
-        if let Err(why) = self.await_dependencies(&mut task).await? {
-            return Ok(Err(why));
-        }
+        self.await_dependencies(&mut task).await?;
         let group = task.terms.group.as_ref();
-        if task.run_of().is_none()
-            && let Err(why) = self.bind(&task.id, group, tuple::FIELDS).await?
-        {
-            return Ok(Err(why));
+        if task.run_of().is_none() {
+            self.bind(&task.id, group, tuple::FIELDS).await?;
         }
         let list = [(&mut task.dependencies, DEPENDENCIES_BYTES_MAX)];
         let uploads = queue.upload(&[], list, &self.access).await?;
@@ -279,11 +325,11 @@ impl Held {
             uploads,
             parent,
         );
-        Ok(won(Box::pin(swap).await?.is_some()))
+        won(Box::pin(swap).await?.is_some())
     }
 
     /// Writes new latches, because a latch names its task by a digest that may have changed.
-    async fn await_dependencies(&self, task: &mut Task) -> Attempt {
+    async fn await_dependencies(&self, task: &mut Task) -> Result<(), Stop> {
         if let Status::Blocked(_) = task.status
             && task.has_dependencies()
         {
@@ -299,21 +345,19 @@ impl Held {
             let (list, are_shared) = (vec![awaited.clone()], *are_shared);
             task.dependencies = Dependencies { list, are_shared }.to_field();
             task.history.dependencies_left = 1;
-            return Ok(Ok(()));
+            return Ok(());
         }
         let mut awaited = Vec::new();
         for entry in entries {
             let Some(dependency) = self.queue.current(entry).await? else {
                 let name = self.queue.name_of(*entry.origin());
-                return Ok(Err(format!(
-                    "it waits for a task that {name} has not migrated"
-                )));
+                return left(format!("it waits for a task that {name} has not migrated"));
             };
             if self.old.is_trusting && dependency.access.take.is_none() {
                 let id = self
                     .queue
                     .qualify(dependency.submitter(), &dependency.task.id);
-                return Ok(Err(format!("any client can finish its dependency {id}")));
+                return left(format!("any client can finish its dependency {id}"));
             }
             calls::note_progress();
             awaited.push(dependency);
@@ -325,19 +369,19 @@ impl Held {
         if status != Status::Waiting {
             task.status = status;
         }
-        Ok(Ok(()))
+        Ok(())
     }
 
     /// Binds the id to this entry, unless an interrupted migration has done so.
-    async fn bind(&self, id: &str, group: Option<&Group>, arity: usize) -> Attempt {
+    async fn bind(&self, id: &str, group: Option<&Group>, arity: usize) -> Result<(), Stop> {
         match self.queue.read_or_free(id).await?.0 {
-            Some(bound) if bound.id.at(0) == self.version.at(0) => Ok(Ok(())),
-            Some(_) => Ok(Err("a newer task has its id: remove that task".into())),
+            Some(bound) if bound.id.at(0) == self.version.at(0) => Ok(()),
+            Some(_) => left("a newer task has its id: remove that task"),
             None => {
                 let bind = self
                     .queue
                     .bind(id, &self.version, &self.access, group, arity);
-                bind.await.map(Ok)
+                Ok(bind.await?)
             }
         }
     }
@@ -367,7 +411,13 @@ async fn sign_log(queue: &Queue, stored: &Stored) -> Result<(), Error> {
     Ok(())
 }
 
-fn won(has_won: bool) -> Result<(), String> {
-    let why = "another process has changed it meanwhile: run the command again";
-    has_won.then_some(()).ok_or_else(|| why.into())
+fn won(has_won: bool) -> Result<(), Stop> {
+    if has_won {
+        return Ok(());
+    }
+    left("another process has changed it meanwhile: run the command again")
+}
+
+fn left(why: impl Into<String>) -> Result<(), Stop> {
+    Err(Stop::Left(why.into()))
 }

@@ -84,7 +84,7 @@ fn request_for(
     taken: ContentHash,
     (author, mut content): Authored,
 ) -> Option<Verified<TakeRequest>> {
-    // Such a request cannot write a patch, and the timer alone would remove the tuple.
+    // An unsigned request cannot write a patch. Without its patch, an expiry would remove the tuple.
     if let Some(attributes) = &mut content.attributes
         && attributes.patch.take().is_some()
     {

@@ -42,7 +42,9 @@ pub(super) fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, Problem> {
         [b'{', ..] => serde_json::from_slice(body),
         _ => return Err(Kind::Invalid.because("the body must be a JSON object")),
     };
-    parsed.map_err(|error| Kind::Invalid.because(format!("the body is invalid: {error}")))
+    parsed.map_err(|error| {
+        Kind::Invalid.because(format!("the body is invalid: {error}; see /openapi.yaml"))
+    })
 }
 
 #[derive(Clone, Copy, Serialize, JsonSchema)]
