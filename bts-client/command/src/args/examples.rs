@@ -58,6 +58,7 @@ pub(super) const EXAMPLES: &[(&str, &str)] = &[
     ("tasks retry", "bts tasks retry hashes"),
     ("tasks rm", "bts tasks rm ocr --job night"),
     ("tasks clear", "bts tasks clear hashes"),
+    ("tasks migrate", "bts tasks migrate --workers bob,carol"),
     ("receipt verify", VERIFY),
     (
         "receipt pem",
@@ -109,6 +110,11 @@ pub(super) const EXAMPLES: &[(&str, &str)] = &[
     (
         "cluster rescue",
         "bts cluster rescue paris=disks/paris oslo=disks/oslo lima=disks/lima saved.bts",
+    ),
+    (
+        "cluster migrate",
+        "bts cluster migrate old.bts new.bts\n\
+         bts cluster migrate paris=disks/paris oslo=disks/oslo lima=disks/lima new.bts",
     ),
     (
         "cluster restore",

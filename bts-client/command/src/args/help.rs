@@ -101,7 +101,7 @@ const SCOPES: [(&str, Scope); 8] = [
         "timeout",
         Scope::Except(
             "up, work, tasks work, receipt, cluster found, cluster rescue, cluster restore, \
-             cluster evidence check, replica, certs, completions, man",
+             cluster migrate, cluster evidence check, replica, certs, completions, man",
         ),
     ),
     (
@@ -138,7 +138,7 @@ const SCOPES: [(&str, Scope); 8] = [
         "verbose",
         Scope::Except(
             "receipt, cluster found, cluster rescue, cluster restore, cluster evidence check, \
-             replica, certs, completions, man",
+             cluster migrate, replica, certs, completions, man",
         ),
     ),
 ];
