@@ -180,14 +180,14 @@ fn sandbox_passes_on_exit_codes_logs_and_signals() {
     let site = Site::start();
     let script = r#"mark=$((100000 + $$)); none() { ! pgrep -f "^sleep $mark"; }
         try() { id=$1; program=$2; shift 2; echo "$program" | push q --id $id --attempts 1 "$@"; }
-        start work q -j 4 --sandbox -- sh -c {}
+        start work q -j 4 --sandbox -- sh -c 'eval "$1"' sh {}
         try code 'echo said >&2; exit 65'; try killed 'kill -9 $$'; try late '(sleep 0.2; echo child) & echo parent'
         for id in code killed late; do bts tasks wait q $id 2>&1 || :; done; bts tasks logs q code
         cleaning="trap 'sleep 0.2; echo cleaned >&2; exit' TERM; setsid sleep $mark & echo ready >&2; wait"
         try limit "$cleaning" --time-limit 3; code bts tasks wait q limit 2> errors; has q limit 'reason *time limit'; eventually none
         : > log; try cancel "$cleaning"; eventually 'grep ready log'; bts tasks cancel q cancel; eventually 'grep -a cleaned log'; eventually none
         try orphan "$cleaning"; eventually 'bts tasks logs q orphan | grep ready'; kill -9 $w; eventually none
-        code bts tasks debug q code --sandbox -- sh -c {} 2>&1"#;
+        code bts tasks debug q code --sandbox -- sh -c 'eval "$1"' sh {} 2>&1"#;
     let printed = "bts: task code failed: exit code 65: said\nbts: task killed failed: exit code 137\nparent\nchild\nsaid\n\
                    code 1\n1 task cancelled\nsaid\nbts: the attempt failed: exit code 65\ncode 1\n";
     step(&site, script, printed);
