@@ -9,6 +9,7 @@ mod error;
 mod fetch;
 mod file;
 mod lost;
+#[cfg(feature = "tasks")]
 mod migrate;
 mod rescue;
 mod scratch;
@@ -28,6 +29,7 @@ use file::Writer;
 pub use file::{Backup, IfLost, Saved};
 pub use lost::LostFile;
 use lost::{describe, describe_unanchored, stored_files};
+#[cfg(feature = "tasks")]
 #[doc(hidden)]
 pub use migrate::{Migrated, Migration};
 #[doc(hidden)]

@@ -9,7 +9,9 @@ pub(crate) mod thread;
 
 use std::time::Duration;
 
-pub use outcome::{Outcome, TaskOutput};
+pub use outcome::Outcome;
+#[cfg(feature = "tasks")]
+pub use outcome::TaskOutput;
 pub use stopper::Stopper;
 
 pub(crate) const ATTEMPTS: u32 = 3;
