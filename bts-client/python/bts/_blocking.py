@@ -196,7 +196,7 @@ class Space:
 
     def _stream(self, template: Sequence[Pattern], takes: bool) -> tuple[list[Field], Stream[bytes]]:
         fields, call = wait(self._native.stream(Template(template).stored, takes))
-        return list(Template(template[:-1]).found((fields, None, None))), Stream(lambda: call, bytes)._begin()
+        return list(Template(template[:-1]).found({"value": fields})), Stream(lambda: call, bytes)._begin()
 
     def rd(self, *template: Pattern) -> Tuple:
         """Wait for a matching tuple, and return it without removing it.
@@ -337,7 +337,7 @@ class Space:
             bts.Error: as for any read.
         """
         query = Template(template)
-        return [ClaimInfo(**it | {"tuple": query.found((it["tuple"], None, None))}) for it in wait(self._native.claims(query.stored))]
+        return [ClaimInfo(**it | {"tuple": query.found({"value": it["tuple"]})}) for it in wait(self._native.claims(query.stored))]
 
     def break_claims(self, *template: Pattern) -> Removal:
         """Make the matching claimed and delayed tuples visible at once. Their holders can then no longer commit.
@@ -1228,9 +1228,9 @@ class Key:
         Raises:
             bts.Error: as for any read.
         """
-        value, *author = wait(self._keys.get(self._name))
-        versioned = Versioned(*value)
-        versioned.author, versioned.author_key = author
+        native = wait(self._keys.get(self._name))
+        versioned = Versioned(*native["value"])
+        versioned.author, versioned.author_key = native["author"], native["author_key"]
         return versioned
 
     def set(self, value: Field) -> int:

@@ -58,12 +58,12 @@ class Template:
             pattern = self.stored[index]
             self.stored[index] = str if isinstance(pattern, type) else _encode(pattern)
 
-    def found(self, native: tuple[list[Any], str | None, str | None]) -> Tuple:
+    def found(self, native: dict[str, Any]) -> Tuple:
         for index in self._nested:
             # Replicas match any text. Raising here would lose a tuple that is already taken.
             with contextlib.suppress(ValueError, TypeError, RecursionError):
-                if type(value := json.loads(native[0][index])) in _NESTED:
-                    native[0][index] = value
+                if type(value := json.loads(native["value"][index])) in _NESTED:
+                    native["value"][index] = value
         return found(native)
 
     def maybe(self, native: Any) -> Tuple | None:

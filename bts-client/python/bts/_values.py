@@ -2,7 +2,7 @@
 
 import json
 import os
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass
 from types import EllipsisType
 from typing import Any, Literal, NamedTuple, TypeVar
@@ -79,9 +79,9 @@ class Tuple(tuple[Any, ...]):
         return True
 
 
-def found(native: tuple[Sequence[Field], str | None, str | None]) -> Tuple:
-    result = Tuple(native[0])
-    _, result.author, result.author_key = native
+def found(native: Mapping[str, Any]) -> Tuple:
+    result = Tuple(native["value"])
+    result.author, result.author_key = native.get("author"), native.get("author_key")
     return result
 
 

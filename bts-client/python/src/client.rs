@@ -7,6 +7,7 @@ use pyo3::prelude::*;
 
 use crate::call::Runtime;
 use crate::convert::{Value, fields};
+use crate::records::Found;
 
 #[pyclass(frozen, module = "bts._native")]
 #[derive(Clone)]
@@ -15,26 +16,18 @@ pub(crate) struct Client {
     pub(crate) client: bts_client::Client,
 }
 
-/// The fields of a tuple, the name of its author, and the author's public key. An anonymous tuple
-/// has neither.
-type Found = (Vec<Value>, Option<String>, Option<String>);
-
 impl Client {
-    pub(crate) fn found(&self, Authored { author, value }: Authored<Tuple>) -> Found {
+    pub(crate) fn found(&self, Authored { author, value }: Authored<Tuple>) -> Found<Vec<Value>> {
         self.authored(fields(value), author)
     }
 
     /// Adds the name and the public key of an author.
-    pub(crate) fn authored<V>(
-        &self,
-        value: V,
-        author: Option<PublicKey>,
-    ) -> (V, Option<String>, Option<String>) {
-        (
+    pub(crate) fn authored<V>(&self, value: V, author: Option<PublicKey>) -> Found<V> {
+        Found {
             value,
-            author.map(|key| self.name_of(key)),
-            author.map(|key| key.to_string()),
-        )
+            author: author.map(|key| self.name_of(key)),
+            author_key: author.map(|key| key.to_string()),
+        }
     }
 
     pub(crate) fn name_of(&self, key: PublicKey) -> String {

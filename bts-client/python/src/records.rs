@@ -1,11 +1,19 @@
-//! The records that calls return. Python gets each as a dict, whose keys are the fields of the class
-//! with the same name.
+//! The records that calls return. Python gets each as a dict, whose keys are the fields of a class or the
+//! parameters of a function.
 
 use std::collections::BTreeMap;
 
 use pyo3::prelude::*;
 
 use crate::convert::Value;
+
+/// A value with the name and the public key of its author. An anonymous value has neither.
+#[derive(IntoPyObject)]
+pub(crate) struct Found<V> {
+    pub(crate) value: V,
+    pub(crate) author: Option<String>,
+    pub(crate) author_key: Option<String>,
+}
 
 #[derive(IntoPyObject)]
 pub(crate) struct SpaceInfo {
