@@ -1,6 +1,6 @@
 //! The migration of the tasks of format 23, whose signatures only their submitters can renew.
 //!
-//! 1. Offline, [`convert`] *holds* each task: the task gets a version that no worker claims, and
+//! 1. Offline, `convert` *holds* each task: the task gets a version that no worker claims, and
 //!    loses its timer. Only its submitter may read and take it.
 //! 2. Each submitter verifies the old signatures of its held tasks, and [signs them anew](migrate).
 //!
