@@ -1084,7 +1084,7 @@ class TaskSet(Iterator[Handle]):
     """A set of tasks from any queues that yields them in completion order, like `as_completed`. It does not poll the replicas.
 
     The iteration ends when the set is empty. You can add tasks meanwhile. A task that no longer exists is yielded too, so call
-    `Handle.result`. Each task in the set is a blocked operation, and a client key may have about 5,000 blocked operations.
+    `Handle.result`.
     """
 
     def __init__(self, handles: Iterable[Handle] = ()) -> None:

@@ -12,10 +12,6 @@ use crate::runtime::calls;
 /// A set of tasks from any queues that yields them in completion order, like tokio's `JoinSet`. The
 /// set does not poll, because the replicas report each completion.
 ///
-/// Each task in the set is a blocked operation, and a client key may have about 5,000 blocked
-/// operations. For more tasks, use [`map_unordered`](crate::tasks::Tasks::map_unordered) or
-/// [`follow`](crate::tasks::Tasks::follow).
-///
 /// ```
 /// use bts_client::tasks::TaskSet;
 ///
