@@ -98,6 +98,8 @@ pub(crate) struct Shared {
     pub(crate) parked: Parked,
     /// Whether this client key has marked a space as sealed.
     pub(crate) sealed: SharedLru<SpaceName, bool>,
+    /// Whether the marker with this id, of any client key, has ever been written.
+    pub(crate) sealers: SharedLru<VersionId, bool>,
     /// Lower bound for the queue position (*place*) of this client's next task.
     pub(crate) next_place: AtomicU64,
     /// Negative cache of the contents that this client could not read.
@@ -284,6 +286,7 @@ impl Client {
             awaited: Awaited::default(),
             parked: Parked::default(),
             sealed: SharedLru::new(),
+            sealers: SharedLru::new(),
             next_place: AtomicU64::new(0),
             unreadable: SharedLru::new(),
             warned: SharedLru::new(),

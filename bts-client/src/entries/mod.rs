@@ -20,7 +20,7 @@ use bts_core::client::{
 };
 use bts_core::content::{Content, NewTuple};
 use bts_core::hash::Digest;
-use bts_core::ids::{ContentHash, SpaceName, VersionId};
+use bts_core::ids::{ContentHash, PublicKey, SpaceName, VersionId};
 use bts_core::key;
 use bts_core::limits::FIELDS_MAX;
 use bts_core::message::FoundVersion;
@@ -126,10 +126,8 @@ impl Entries {
         }
     }
 
-    /// Returns the name of the key by which this client key marks a space as sealed. No other
-    /// client can write it.
     pub(crate) fn seal_marker(&self) -> String {
-        key::owned(&self.shared.public_key(), "sealed")
+        seal_marker_of(&self.shared.public_key())
     }
 
     /// Returns whether the policy or this client key says that the space is sealed.
@@ -627,6 +625,12 @@ impl Entries {
         }
         self.shared.result_of(ended)
     }
+}
+
+/// Returns the name of the key by which a client key marks a space as sealed. No other client can
+/// write it.
+pub(crate) fn seal_marker_of(client: &PublicKey) -> String {
+    key::owned(client, "sealed")
 }
 
 /// Returns all parts of a listing. `read` returns the part at a cursor, and the cursor of the next

@@ -9,6 +9,7 @@ use bts_core::state::State;
 use futures_util::TryStreamExt;
 use tokio::time::Instant;
 
+use super::claim::check_unsealed;
 use super::convert::{TypeCheck, check_type};
 use super::{Mode, Space};
 use crate::client::UnreadableItem;
@@ -32,6 +33,8 @@ pub(super) enum Purpose {
     Read,
     /// The search skips the tuples that this client may not take.
     Take,
+    /// Like `Take`. A handle without the sealing key also skips sealed tuples.
+    Rewrite,
 }
 
 impl<M: Mode> Space<M> {
@@ -131,7 +134,7 @@ impl<M: Mode> Space<M> {
         found: FoundVersion,
         search: &Search,
     ) -> Result<Option<FoundVersion>, Error> {
-        if search.purpose == Purpose::Take && !self.entries.may_take(&found) {
+        if search.purpose != Purpose::Read && !self.entries.may_take(&found) {
             return Ok(None);
         }
         if let State::Unfinished(_) = found.state() {
@@ -140,7 +143,7 @@ impl<M: Mode> Space<M> {
         // A taker may upload the values again, with the access lists of this version. The signer of
         // the version could then obtain a file of the entry's creator that the signer may not read.
         let is_decoded = !self.encoding.leaves_unchanged(&found.tuple);
-        if search.purpose == Purpose::Take
+        if search.purpose != Purpose::Read
             && is_decoded
             && has_foreign_reference(&found.tuple, &[found.signer])
         {
@@ -160,12 +163,18 @@ impl<M: Mode> Space<M> {
         let Some(found) = self.decode_or_skip(found, &search.template).await? else {
             return Ok(None);
         };
-        let Err(error) = (search.check_type)(&found) else {
-            return Ok(Some(found));
+        let mut checked = (search.check_type)(&found);
+        if search.purpose == Purpose::Rewrite && !self.encoding.is_sealed() {
+            checked = check_unsealed(&self.entries, &found).await.and(checked);
+        }
+        let error = match checked {
+            Ok(()) => return Ok(Some(found)),
+            Err(mismatch @ (Error::BadValue { .. } | Error::WrongType { .. })) => mismatch,
+            Err(error) => return Err(error),
         };
         self.warn_of_skipped(&error);
         // Caches the mismatch, because each further listing would download the values again.
-        if large_bytes(&found.tuple) > 0 {
+        if large_bytes(&found.tuple) > 0 && (search.check_type)(&found).is_err() {
             self.remember_unreadable(mistyped);
         }
         Err(error)

@@ -116,7 +116,8 @@ impl<M: Mode> Space<M> {
         mut with: impl FnMut(Q::Found) -> Result<P, E>,
     ) -> Result<Option<Result<Q::Found, E>>, Error> {
         calls::run(async {
-            let mut attempts = self.attempts(query.template(), wait, check_type::<Q>);
+            let mut attempts =
+                self.attempts(query.template(), wait, Purpose::Take, check_type::<Q>);
             let decline = |_| TakeCallback::Check(Box::new(|_| false));
             while let TakeOutcome::Declined(old, _loan) = attempts.next(decline).await? {
                 let tuple = read_tuple::<Q>(&old.tuple, old.author())?;
@@ -145,7 +146,7 @@ impl<M: Mode> Space<M> {
                 failure.accepts(found, &encoding, check_type::<Q>)
             }))
         };
-        let mut attempts = self.attempts(template, wait, check_type::<Q>);
+        let mut attempts = self.attempts(template, wait, Purpose::Take, check_type::<Q>);
         loop {
             let taken = match attempts.next(callback).await? {
                 TakeOutcome::Absent => return Ok(None),
@@ -186,7 +187,7 @@ impl<M: Mode> Space<M> {
                 })
             }))
         };
-        let mut attempts = self.attempts(template, wait, check_type::<Q>);
+        let mut attempts = self.attempts(template, wait, Purpose::Take, check_type::<Q>);
         loop {
             match attempts.next(callback).await? {
                 TakeOutcome::Absent => return Ok(None),
@@ -204,12 +205,13 @@ impl<M: Mode> Space<M> {
         &self,
         template: Template,
         wait: bool,
+        purpose: Purpose,
         check_type: TypeCheck,
     ) -> Attempts<'_, M> {
         let search = Search {
             template,
             wait,
-            purpose: Purpose::Take,
+            purpose,
             check_type,
         };
         Attempts {

@@ -97,6 +97,7 @@ async fn migration_signs_no_failure_of_an_untrusted_client() -> Outcome {
 
 fn migrate(source: &str) -> Outcome {
     let site = restore(source)?;
+    check_guards(&site);
     renew_tasks(&site);
     for (command, printed) in CONTENTS {
         println!("{command}");
@@ -118,6 +119,27 @@ fn restore(source: &str) -> Outcome<Site> {
     site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 0)?);
     site.until("ann cluster status", 0, "");
     Ok(site)
+}
+
+/// Nothing runs twice before the tasks are renewed, and no claim breaks an old seal.
+fn check_guards(site: &Site) {
+    for early in [
+        "echo all | bob tasks push sums --id all",
+        "echo all | bob tasks push sums --id all --attesters eve",
+        "seq 2 | bob tasks map squares --job night --resume -j 0 -- expr {} '*' {}",
+        "echo 3 | bob tasks map squares --job night -j 0 -- cat",
+        "bob tasks wait counts --job big",
+    ] {
+        site.expect(early, 2, "run `bts tasks migrate` first");
+    }
+    site.expect("echo 1 | bob tasks push sums --id new", 0, "new");
+    site.expect("bob tasks cancel sums new", 0, "");
+    let claim = r#"eve --space safe --timeout 3 claim '("pin", _, _)' -- true"#;
+    site.expect(claim, 2, "the tuple is sealed");
+    let alike = r#"{ head -c 8 /dev/zero; echo the quick brown fox jumps over the lazy dog; } >alike
+        eve out --file alike '("alike")' &&
+        eve claim '("alike", _)' -- true && eve count '("alike", _)'"#;
+    site.expect(alike, 0, "0");
 }
 
 fn renew_tasks(site: &Site) {

@@ -15,9 +15,10 @@ use bts_core::message::FoundVersion;
 use bts_core::state::Scope;
 use futures_util::future::BoxFuture;
 
+use super::foreign_seals::is_known_sealed;
 use super::held::Held;
 use super::holder::{Count, Holder, with_times};
-use super::{content_of, is_sealed, parent_for_claim_of};
+use super::{content_of, parent_for_claim_of};
 use crate::access::now_ms;
 use crate::client::Decoding;
 use crate::config::Timeout;
@@ -27,7 +28,7 @@ use crate::error::{Error, ErrorKind};
 use crate::large;
 use crate::runtime::calls::CallState;
 use crate::space::convert::{CallbackFailure, TypeCheck, check_type};
-use crate::space::encoding::Encoding;
+use crate::space::search::Purpose;
 use crate::space::{Mode, Space};
 use crate::template::{Query, Template};
 
@@ -74,17 +75,9 @@ impl<M: Mode> Space<M> {
         self.check_not_raw()?;
         Ok(Wanted {
             template,
-            check_type: self.type_check_for_rewriting::<Q>(),
+            check_type: check_type::<Q>,
             uncounted_from: u32::MAX,
         })
-    }
-
-    /// Returns the type check for a caller that writes the tuple again.
-    pub(super) fn type_check_for_rewriting<Q: Query>(&self) -> TypeCheck {
-        match self.encoding {
-            Encoding::Plain => check_unsealed_type::<Q>,
-            _ => check_type::<Q>,
-        }
     }
 
     /// Claims a tuple. Dropping the future puts the tuple back at once.
@@ -158,15 +151,17 @@ impl<M: Mode> Space<M> {
         );
         let callback = |failure: CallbackFailure| {
             let (encoding, is_parked) = (self.encoding.clone(), Arc::clone(&is_parked));
+            let entries = self.entries.clone();
             TakeCallback::Swap(Box::new(move |found| {
                 let is_accepted = found.state().scope() == Scope::Visible
                     && !is_parked.load(Ordering::Relaxed)
+                    && is_known_sealed(&entries, found) == Some(false)
                     && failure.accepts(found, &encoding, check_type);
                 is_accepted.then(|| claimed(content_of(found), terms))
             }))
         };
         let template = wanted.template.with_scope(Scope::Claimable);
-        let mut attempts = self.attempts(template, true, check_type);
+        let mut attempts = self.attempts(template, true, Purpose::Rewrite, check_type);
         loop {
             match attempts.next(callback).await? {
                 TakeOutcome::Won(free, Some(hash)) => {
@@ -255,15 +250,4 @@ fn is_due_to_timeout(error: &Error) -> bool {
             error.reason(),
             Error::WrongType { .. } | Error::BadValue { .. }
         )
-}
-
-/// Fails unless a decoded tuple has the caller's type, and is not sealed.
-fn check_unsealed_type<Q: Query>(found: &FoundVersion) -> Result<(), Error> {
-    if is_sealed(&found.tuple) {
-        return Err(Error::BadValue {
-            name: "a matching tuple".into(),
-            reason: "the tuple is sealed: claim it with the sealing key".into(),
-        });
-    }
-    check_type::<Q>(found)
 }

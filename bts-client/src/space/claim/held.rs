@@ -8,8 +8,9 @@ use bts_core::ids::{PublicKey, VersionId};
 use bts_core::message::FoundVersion;
 use bts_core::state::State;
 
+use super::COMMIT_TUPLES_MAX;
+use super::foreign_seals::has_seal;
 use super::holder::{Commit, Count, Holder};
-use super::{COMMIT_TUPLES_MAX, is_sealed};
 use crate::access::{Access, WriteOptions};
 use crate::error::Error;
 use crate::large;
@@ -116,7 +117,7 @@ impl<M: Mode> Held<M> {
     /// Uploads and stages everything that the commit needs before its decision.
     async fn prepare(&self, space: &Space<M>, mut tuples: Vec<Tuple>) -> Result<Commit, Error> {
         let invalid = Error::invalid("commit");
-        if matches!(space.encoding, Encoding::Plain) && tuples.iter().any(is_sealed) {
+        if matches!(space.encoding, Encoding::Plain) && tuples.iter().any(has_seal) {
             let reason = "the last field of a tuple begins with `bts-sealed:`, which marks sealed tuples: add a further field";
             return Err(invalid(reason.into()));
         }

@@ -17,6 +17,7 @@ use crate::entries::removal::{self, Removal};
 use crate::error::Error;
 use crate::runtime::calls;
 use crate::runtime::stream::ResultStream;
+use crate::space::convert::check_type;
 use crate::space::search::{Purpose, Search};
 use crate::space::{Mode, Space};
 use crate::template::{Pattern, Query, Template};
@@ -139,8 +140,8 @@ impl<M: Mode> Space<M> {
         let search = &Search {
             template: query.template(),
             wait: false,
-            purpose: Purpose::Take,
-            check_type: self.type_check_for_rewriting::<Template>(),
+            purpose: Purpose::Rewrite,
+            check_type: check_type::<Template>,
         };
         let hidden = self.hidden(&search.template)?;
         let breaks = hidden.map_ok(|found| self.break_claim(found, search));

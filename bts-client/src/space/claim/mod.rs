@@ -12,11 +12,13 @@
 //! | `holder.rs` | owns the claimed version: renews or releases the claim, and decides the commit |
 //! | `staging.rs` | stages the new tuples, reveals them, and finishes the commits of other clients |
 //! | `dead_letters.rs` | the form of a dead letter, and the calls that retry or discard them |
+//! | `foreign_seals.rs` | keeps a handle without the sealing key from claiming sealed tuples |
 //! | `termination.rs` | `wait_none` |
 //! | `inspect.rs` | lists and breaks claims |
 
 mod acquire;
 mod dead_letters;
+mod foreign_seals;
 mod held;
 mod holder;
 mod inspect;
@@ -34,14 +36,14 @@ use super::convert::read;
 use super::encoding::Encoding;
 use super::{Mode, Plain, Space};
 use crate::access::millis;
-use crate::entries::ENVELOPE_PREFIX;
 use crate::entries::lease::Lease;
 use crate::error::Error;
 use crate::runtime::calls;
 use crate::template::Query;
-use crate::tuple::{Field, Tuple, to_tuple};
+use crate::tuple::to_tuple;
 
 pub(super) use acquire::Wanted;
+pub(super) use foreign_seals::check_unsealed;
 pub(super) use held::Held;
 pub(super) use holder::Count;
 pub use inspect::{ClaimInfo, ClaimState};
@@ -270,12 +272,6 @@ impl<T, M: Mode> Claim<T, M> {
     pub async fn give_up(&self, reason: &str) -> Result<(), Error> {
         calls::run(self.held.give_up(reason)).await
     }
-}
-
-/// Returns whether the last field of a tuple is a seal. A seal authenticates the signer, so a
-/// handle without the sealing key would make the tuple unreadable by writing it again.
-fn is_sealed(tuple: &Tuple) -> bool {
-    matches!(tuple.fields().last(), Some(Field::Bytes(last)) if last.starts_with(ENVELOPE_PREFIX))
 }
 
 /// Returns the parent of the files that a claim of this version refers to. No entry reaches this

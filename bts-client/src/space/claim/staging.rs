@@ -21,7 +21,8 @@ use bts_core::state::{Note, State};
 use futures_util::future::{join_all, try_join_all};
 use serde::{Deserialize, Serialize};
 
-use super::{COMMIT_TUPLES_MAX, content_of, is_sealed};
+use super::foreign_seals::has_seal;
+use super::{COMMIT_TUPLES_MAX, content_of};
 use crate::access::{WriteOptions, millis, now_ms};
 use crate::client::UnreadableItem;
 use crate::entries::{Entries, Rights};
@@ -187,7 +188,7 @@ impl<M: Mode> Space<M> {
             .await?
         {
             Decoded::Tuple(tuple)
-                if matches!(self.encoding, Encoding::Plain) && is_sealed(&tuple) =>
+                if matches!(self.encoding, Encoding::Plain) && has_seal(&tuple) =>
             {
                 self.remember_unreadable(UnreadableItem::Content(record.hash));
                 Ok(None)

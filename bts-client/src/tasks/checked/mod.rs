@@ -45,7 +45,9 @@ pub use receipt::Receipt;
 pub use receipt::{ReceiptError, Scope, Verified};
 #[cfg(feature = "admin")]
 pub(crate) use record::Roster;
-pub(crate) use record::{Agreement, CHECKED, Checked, Conclusion, DISPUTED, FIELDS, PROPOSAL};
+pub(crate) use record::{
+    Agreement, CHECKED, Checked, Conclusion, DISPUTED, FIELDS, GROUP, PROPOSAL,
+};
 pub(crate) use runs::CheckedRuns;
 pub(crate) use tally::{Tally, settle_all};
 pub use verdict::{Stance, Verdict, Vote};

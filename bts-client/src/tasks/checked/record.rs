@@ -22,7 +22,7 @@ pub(crate) const CHECKED: &str = "checked task";
 pub(crate) const PROPOSAL: &str = "checked task proposal";
 pub(crate) const FIELDS: usize = 11;
 /// The positions of the fields that differ from an ordinary task.
-pub(super) const GROUP: usize = 6;
+pub(crate) const GROUP: usize = 6;
 const INPUT: usize = 7;
 const TERMS: usize = 8;
 /// The roster with the signature.

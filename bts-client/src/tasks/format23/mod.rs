@@ -6,6 +6,7 @@
 //!
 //! No other module accepts an old signature.
 
+mod guard;
 mod record;
 mod renew;
 
@@ -13,6 +14,7 @@ use bts_core::codec;
 use bts_core::content::NewTuple;
 use bts_core::ids::{ClusterId, PublicKey, VersionId};
 
+pub(crate) use guard::{Name, check_not_held};
 use record::OldTask;
 pub use renew::{Choices, Renewed, migrate};
 

@@ -18,6 +18,7 @@ use crate::access::{Access, millis};
 use crate::error::{Error, JobConflict, if_usable};
 use crate::tasks::api::settings::Tasks;
 use crate::tasks::checked::entry;
+use crate::tasks::format23::{Name, check_not_held};
 use crate::tasks::inspect::found::Target;
 use crate::tasks::local::disk::hash_of_file;
 use crate::tasks::local::files::Files;
@@ -312,8 +313,9 @@ impl Job {
     /// duplicates.
     async fn list(&self) -> Result<(Option<Vec<String>>, Vec<ListedTask>), Error> {
         let queue = &self.tasks.queue;
-        let ids = job_list::read(queue, &self.name, self.submitter).await?;
         let group = Group::Job(self.name.clone());
+        let ids = job_list::read(queue, &self.name, self.submitter);
+        let (ids, ()) = tokio::try_join!(ids, check_not_held(queue, Name::Group(&group)))?;
         let template = queue.tasks([(Position::Group, group_field(Some(&group)))]);
         let ordinary = queue.list(template.with_origin(Origin::Creator(self.submitter)));
         let mut listed = ordinary.map_ok(ListedTask::ordinary).boxed();

@@ -21,6 +21,7 @@ use bts_core::message::FoundVersion;
 
 use crate::error::Error;
 use crate::runtime::host;
+use crate::tasks::format23::{Name, check_not_held};
 use crate::tasks::record::tuple::{Position, VERSION};
 use crate::tasks::store::Queue;
 
@@ -56,7 +57,10 @@ pub(crate) async fn push_once<C: Candidate>(
     // A proposal whose binding existed before the next listing begins.
     let mut favoured = None;
     loop {
-        let (task, mut proposals) = queue.read_or_free(id).await?;
+        // A migration binds a task before it releases the task, so the next turn finds a task that
+        // both reads have missed.
+        let unheld = check_not_held(queue, Name::Id(id));
+        let ((task, mut proposals), ()) = tokio::try_join!(queue.read_or_free(id), unheld)?;
         if let Some(found) = task {
             queue.remove_proposals(proposals).await?;
             if let Some(own) = own.filter(|own| own.at(0) == found.id.at(0)) {

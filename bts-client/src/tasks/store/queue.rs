@@ -2,7 +2,7 @@
 
 use std::future::ready;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bts_core::client::TakeCallback;
@@ -49,6 +49,8 @@ pub(crate) struct Queue {
     /// The only submitters whose tasks a worker runs, sorted. With `None`, a worker runs all tasks.
     pub(crate) trusted: Option<Arc<[PublicKey]>>,
     pub(crate) files: Arc<Files>,
+    /// Whether this client key is known to have no task of format 23 here.
+    pub(crate) holds_none: Arc<AtomicBool>,
 }
 
 /// One version of a task whose submitter is [verified](Queue::verify).
@@ -148,6 +150,7 @@ impl Queue {
             name: name.into(),
             trusted: None,
             files: Arc::default(),
+            holds_none: Arc::default(),
         }
     }
 

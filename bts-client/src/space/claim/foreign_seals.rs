@@ -1,0 +1,68 @@
+//! Recognizes sealed tuples without the sealing key. A seal authenticates the signer, so a plain
+//! handle would make such a tuple unreadable by writing it again.
+
+use std::collections::BTreeSet;
+
+use bts_core::ids::VersionId;
+use bts_core::key;
+use bts_core::message::FoundVersion;
+
+use crate::entries::{ENVELOPE_PREFIX, Entries, seal_marker_of};
+use crate::error::Error;
+use crate::large::reference::bytes_of;
+use crate::tuple::Tuple;
+
+/// Returns whether the last field of a tuple is marked as a seal.
+pub(super) fn has_seal(tuple: &Tuple) -> bool {
+    let last = tuple.fields().last();
+    last.is_some_and(|last| bytes_of(last).starts_with(ENVELOPE_PREFIX))
+}
+
+/// Returns whether a decoded version is sealed, unless only a read can tell.
+pub(super) fn is_known_sealed(entries: &Entries, found: &FoundVersion) -> Option<bool> {
+    if has_seal(&found.tuple) {
+        return Some(true);
+    }
+    if !may_have_old_seal(&found.tuple) {
+        return Some(false);
+    }
+    entries.shared.sealers.get(&marker_of(entries, found))
+}
+
+/// Fails if a decoded version is sealed.
+pub(in crate::space) async fn check_unsealed(
+    entries: &Entries,
+    found: &FoundVersion,
+) -> Result<(), Error> {
+    let is_sealed = match is_known_sealed(entries, found) {
+        Some(is_sealed) => is_sealed,
+        None => {
+            let marker = marker_of(entries, found);
+            let has_had_key = entries.get(marker.clone()).await?.signer.is_some();
+            entries.shared.sealers.get_or_set(marker, has_had_key)
+        }
+    };
+    if is_sealed {
+        return Err(Error::BadValue {
+            name: "a matching tuple".into(),
+            reason: "the tuple is sealed: claim it with the sealing key".into(),
+        });
+    }
+    Ok(())
+}
+
+/// A seal of format 23 has no prefix: it is the number of a sealing key, a random nonce, and a
+/// ciphertext. Such bytes count as a seal if their signer has had a sealing key of the space.
+fn may_have_old_seal(tuple: &Tuple) -> bool {
+    match tuple.fields().last().map(bytes_of) {
+        Some([_, _, 0, 0, 0, 0, 0, 0, rest @ ..]) if rest.len() >= 40 => {
+            // One nonce in 10^14 has fewer different bytes.
+            BTreeSet::from_iter(&rest[..24]).len() >= 12
+        }
+        _ => false,
+    }
+}
+
+fn marker_of(entries: &Entries, found: &FoundVersion) -> VersionId {
+    key::id(&entries.name, &seal_marker_of(&found.signer), 0)
+}
