@@ -72,8 +72,6 @@ views! {
         #[serde(flatten)]
         tasks: Counts,
         workers: u64,
-        /// About how many results workers recently evicted to free quota.
-        dropped: u64,
         pub jobs: Vec<Job>,
     }
 
@@ -221,7 +219,6 @@ impl From<&QueueInfo> for Queue {
             name: queue.name.clone(),
             tasks: (&queue.tasks).into(),
             workers: queue.workers,
-            dropped: queue.dropped,
             jobs: queue.jobs.iter().map(job).collect(),
         }
     }

@@ -34,8 +34,8 @@ pub struct Limits {
 
 #[derive(Debug, Args, Deserialize, JsonSchema)]
 pub struct Retention {
-    /// Retention time of finished tasks, which are then not evicted to free quota. With 0, only
-    /// failed tasks are kept [default: a day, or until a worker needs the quota]
+    /// Retention time of finished tasks, whether or not they are read. With 0, only failures are
+    /// kept [default: until the submitter has read them, and then for a day]
     #[arg(long, value_name = "SECONDS")]
     pub keep_results: Option<SecondsOrZero>,
 }
@@ -123,8 +123,8 @@ pub struct Working {
     /// Grace period for running tasks after Ctrl-C or SIGTERM
     #[arg(long, value_name = "SECONDS", default_value = "25")]
     pub grace: Option<SecondsOrZero>,
-    /// Approximate number of finished tasks without --keep-results that this client retains. The
-    /// oldest are evicted first [default: 100000]
+    /// Approximate number of finished tasks that this client retains. Only results that were read or
+    /// are empty are evicted, the oldest first [default: 100000]
     #[arg(long, value_name = "NUMBER")]
     pub results_max: Option<u64>,
     /// Visibility timeout, in whole seconds: if this worker stops responding, other workers get its

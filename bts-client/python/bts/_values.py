@@ -196,8 +196,6 @@ class QueueInfo(NamedTuple):
     done: int
     failed: int
     cancelled: int
-    dropped: int
-    """About how many results the queue's workers have recently evicted before their expiry, to free quota."""
     jobs: dict[str, dict[State, int]]
     """The number of tasks of each job, by state."""
 

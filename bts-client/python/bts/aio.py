@@ -479,7 +479,8 @@ class Space:
         attempts: the number of failed attempts after which a task fails permanently. The default is 3.
         backoff: the seconds before the first retry. The default is 3. The back-off doubles with each failure, and has jitter.
         time_limit: the seconds after which an attempt fails. By default, there is no limit.
-        keep_results: the seconds for which finished tasks are kept. The default is 24 hours. With 0, only failed tasks are kept.
+        keep_results: the seconds for which finished tasks are kept. By default, they stay until they are read, and then for 24
+            hours. With 0, only failed tasks are kept.
         cores: how many slots of its worker each task occupies. The default is 1.
         memory: the bytes of memory that each task requires. Workers use this for scheduling, but do not enforce it. The default is 0.
         workers: the only clients besides this one that may run, cancel or remove new tasks. Every reader verifies their signatures.
@@ -825,7 +826,7 @@ class Queue:
         """Run a task for each input, and iterate over the results in the order of the inputs.
 
         job: store the tasks and their results under this name, so that they outlive this process. The map submits all inputs when
-            it starts. Results are kept for a week, unless `keep_results` is set. The cluster deletes output files once this client
+            it starts. Results stay until a week after they are read, unless `keep_results` is set. The cluster deletes output files once this client
             has saved them.
         resume: if the job exists, reuse its successful results, and run the other inputs. `Map.plan` has the numbers. A resume
             detects changes only in the queue's `command`, `program` and `files`, not in the workers' function or in other files
@@ -963,7 +964,7 @@ class Queue:
         grace: the seconds for which running tasks may continue after the first stop. The default is 25.
         claim_ttl: the seconds without a renewal after which this worker loses its tasks, from 1 to 600. The default is 15. Tasks
             may run longer. The worker notices a cancellation within a quarter of this time.
-        results_max: about how many finished tasks without `keep_results` this client keeps. The default is 100,000.
+        results_max: about how many finished tasks this client keeps, if their results were read or are empty. The default is 100,000.
         files_from_anybody: run tasks with files from any client. This often lets any client run its own code here. By default, the
             worker declines a task with files unless this client or a client in `trust` pushed it.
 

@@ -115,7 +115,7 @@ class TaskError(Error):
 
 
 class TaskGoneError(Error, LookupError):
-    """The queue has no task with this id: its result expired, was evicted or was removed, or the task was never pushed."""
+    """The queue has no task with this id: it was removed, its result has expired, or the task was never pushed."""
 
 
 class UnfinishedError(TimeoutError):

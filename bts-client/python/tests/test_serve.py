@@ -315,7 +315,7 @@ def test_options_of_a_push_and_lists(server):
     assert server.show(queue, "low", "state", "attempts", "errors") == ["scheduled", 1, ["later"]]
     assert server.show(queue, "low", "due")[0] > time.time() + 3000
     counts = {"name": "options", "workers": 2, "blocked": 1, "scheduled": 2, "waiting": 0, "running": 1, "done": 0, "failed": 0, "cancelled": 0}
-    counts |= {"dropped": 0, "jobs": []}
+    counts |= {"jobs": []}
     eventually(lambda: server.ok(f"{space}/queues", "GET") == {"queues": [counts]})
     eventually(lambda: len(server.ok(f"{space}/workers", "GET")["workers"]) == 2)
     assert server.ok(f"{space}/queues/optoins", "GET")["hint"] == 'did you mean "options"?'

@@ -96,6 +96,8 @@ pub(crate) struct Shared {
     pub(crate) local_queues: LocalQueues,
     pub(crate) awaited: Awaited,
     pub(crate) parked: Parked,
+    #[cfg(feature = "tasks")]
+    pub(crate) unwritten: crate::tasks::Unwritten,
     /// Whether this client key has marked a space as sealed.
     pub(crate) sealed: SharedLru<SpaceName, bool>,
     /// Whether the marker with this id, of any client key, has ever been written.
@@ -285,6 +287,8 @@ impl Client {
             local_queues: LocalQueues::default(),
             awaited: Awaited::default(),
             parked: Parked::default(),
+            #[cfg(feature = "tasks")]
+            unwritten: Default::default(),
             sealed: SharedLru::new(),
             sealers: SharedLru::new(),
             next_place: AtomicU64::new(0),

@@ -246,7 +246,7 @@ pub enum Error {
     /// evicted, or a client removed the task.
     #[cfg(feature = "tasks")]
     #[error(
-        "queue {queue:?} has no task {id:?}: its result was evicted or removed, or it was never pushed{}",
+        "queue {queue:?} has no task {id:?}: it was removed, its result has expired, or it was never pushed{}",
         hint.as_ref().map_or(String::new(), |hint| format!("; {hint}"))
     )]
     TaskGone {

@@ -71,6 +71,18 @@ pub(crate) fn untyped(stored: &Field) -> Cow<'_, Field> {
     Value::parse(stored).into_untyped()
 }
 
+/// Returns whether a stored value is empty text or bytes, `()` or `None`.
+pub(crate) fn is_nothing(stored: &Field) -> bool {
+    match Value::parse(stored) {
+        Value::Json(json) => json == "null",
+        value => match &*value.into_untyped() {
+            Field::Text(text) => text.is_empty(),
+            Field::Bytes(bytes) => bytes.is_empty(),
+            _ => false,
+        },
+    }
+}
+
 /// Returns whether two stored inputs mean the same to each worker that can read both, except for
 /// the order of maps.
 pub(crate) fn is_same_value(one: &Field, other: &Field) -> bool {

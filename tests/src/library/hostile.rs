@@ -80,10 +80,15 @@ async fn all_tuples(program: &Program) -> Vec<Tuple> {
 
 fn imitation(lab: &Lab, mut tuple: Tuple) -> Option<Tuple> {
     let has = |text: &str| tuple.0.contains(&text.into());
-    if has("task worker") || has("task drops") {
+    if has("task worker") {
         return None;
     }
-    if has(CHECKED) || has("task heartbeat") || has("task latch") || has("task id") {
+    if has(CHECKED)
+        || has("task heartbeat")
+        || has("task latch")
+        || has("task id")
+        || has("task read")
+    {
         return Some(tuple);
     }
     if !has(ORDINARY) || !has("task") {

@@ -88,7 +88,7 @@ pub fn run_round_trips() -> Report {
     execute(Plan::of_round_trips(), Detail::Nothing)
 }
 
-/// Works like [`run`], but in each run a worker drops results.
+/// Works like [`run`], but in each run a worker evicts results.
 pub(crate) fn run_drops(seed: u64, detail: Detail) -> Report {
     execute(Plan::of_drops(seed), detail)
 }

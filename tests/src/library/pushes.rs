@@ -18,11 +18,6 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The size and the number of the values with which a submitter fills quotas.
 const HEAVY_BYTES: usize = 15_000;
 const HEAVY_TASKS: u64 = 24;
-/// A worker that is not disturbed drops its first results within this time.
-const DROPPING_TIME: Duration = Duration::from_secs(2);
-
-/// The replicas differ about a report only for a moment, so several readers look in turns.
-const DROP_WATCHERS: usize = 6;
 
 /// Pushes the tasks of one client. Ends when it has pushed all of them, or has crashed.
 pub(super) async fn submit(lab: Arc<Lab>, name: &'static str) {
@@ -67,31 +62,6 @@ pub(super) async fn collect(lab: Arc<Lab>, name: &'static str) {
         .await;
     };
     lab.run(name, Faults::None, program).await;
-}
-
-/// Checks that the number of dropped results never falls, while a worker is dropping them.
-pub(super) async fn watch_drops(lab: Arc<Lab>) {
-    let program = async |program: Program| {
-        join_all((0..DROP_WATCHERS).map(|_| compare_drops(&program))).await;
-    };
-    lab.run("alice", Faults::None, program).await;
-}
-
-async fn compare_drops(program: &Program) {
-    let lab = &program.lab;
-    let offset_us = lab.rng().below(4 * lab.plan.delay_us.1);
-    sleep(Duration::from_micros(offset_us)).await;
-    let mut dropped = 0;
-    while lab.now() < DROPPING_TIME
-        && let Ok(info) = program.queue().info().await
-    {
-        if info.dropped < dropped {
-            let fall = format!("{dropped} were reported, and then {}", info.dropped);
-            lab.ledger()
-                .violate(format!("no result is dropped in silence: {fall}"));
-        }
-        dropped = info.dropped;
-    }
 }
 
 /// Pushes an input, and notes what the call says about its effect.
@@ -285,7 +255,7 @@ async fn read_and_remove(program: &Program, number: usize) {
         Err(Error::TaskFailed { failed, .. }) => {
             lab.ledger().on_failure(number, &failed.to_string())
         }
-        Err(Error::TaskGone { .. }) => return check_gone(program, number).await,
+        Err(Error::TaskGone { .. }) => return check_gone(program, number),
         // The program has ended.
         Err(error)
             if matches!(
@@ -302,31 +272,27 @@ async fn read_and_remove(program: &Program, number: usize) {
         }
     }
     lab.ledger().inputs[number].is_removed = true;
+    // The worker must evict these results, or the other tasks of their submitter wait for ever.
+    if lab.plan.pressure == Pressure::UnreadResults && lab.ledger().inputs[number].keep.is_none() {
+        return lab.ledger().mark("result left after reading");
+    }
     let removed = task.remove().await;
     lab.ledger()
         .trace(|| format!("removal of input {number}: {removed:?}"));
 }
 
-async fn check_gone(program: &Program, number: usize) {
-    let queue = program.queue_in(&program.space.without_timeout());
-    let Ok(info) = queue.info().await else {
-        return;
-    };
-    let were_dropped = info.dropped > 0 && program.lab.plan.pressure != Pressure::None;
+fn check_gone(program: &Program, number: usize) {
     let mut ledger = program.lab.ledger();
     ledger.note_progress();
-    if were_dropped {
-        ledger.mark("drop reported");
-    }
     let input = &ledger.inputs[number];
-    let has_ended = input.count(AttemptOutcome::Succeeded) > 0;
+    let may_expire = program.lab.plan.pressure != Pressure::None || ledger.now() > DAY;
     let is_explained = match input.keep {
         _ if input.is_removed => true,
-        Some(Duration::ZERO) => has_ended || were_dropped || ledger.now() > DAY,
+        Some(Duration::ZERO) => input.count(AttemptOutcome::Succeeded) > 0 || may_expire,
         Some(_) => false,
-        None => were_dropped || ledger.now() > DAY,
+        None => may_expire && input.cancellation != Cancellation::None,
     };
     if !is_explained {
-        ledger.violate(format!("no result is dropped in silence: input {number}"));
+        ledger.violate(format!("no unread result disappears: input {number}"));
     }
 }

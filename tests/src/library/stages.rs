@@ -63,9 +63,6 @@ async fn submit_and_collect(lab: &Arc<Lab>) {
     if lab.plan.with_files > 0 {
         others.spawn(files::submit(new()));
     }
-    if lab.plan.pressure == Pressure::UnreadResults {
-        others.spawn(pushes::watch_drops(new()));
-    }
     if lab.plan.has_hostile_client {
         others.spawn(hostile::imitate(new()));
     }
@@ -269,9 +266,9 @@ fn may_stay(lab: &Lab, tuple: &Tuple) -> bool {
     // disturbed.
     let has_spare_latches = lab.plan.faults > 0 || ledger.inputs.iter().any(is_unused);
     match tuple.fields() {
-        [kind, _, _] => *kind == "task drops".into(),
         [kind, _, _, Field::Bytes(_)] => *kind == "task latch".into() && has_spare_latches,
         [kind, _, _, _, _] => *kind == "task job".into(),
-        _ => false,
+        [kind, ..] => *kind == "task read".into(),
+        [] => false,
     }
 }

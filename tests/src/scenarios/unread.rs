@@ -1,11 +1,12 @@
-//! Passes many tasks through a cluster with a small quota. Nobody reads their results, and the
-//! queue has its default settings. The producer and the worker share a client key, so results and
+//! Passes many tasks through a cluster with a small quota. Nobody reads their results until
+//! the tasks wait, and the queue has its default settings. The producer and the worker share a client key, so results and
 //! waiting tasks compete for one quota.
 
-use std::time::{Duration, Instant};
+use std::collections::BTreeSet;
+use std::time::Duration;
 
-use bts_client::tasks::{TaskState, Tasks};
-use tokio::time::sleep;
+use bts_client::tasks::{Cause, TaskState, Tasks};
+use tokio::time::{sleep, timeout};
 
 use super::{Result, Scenario};
 use crate::process::farm_worker::STALL;
@@ -19,7 +20,7 @@ const SLOTS: usize = 16;
 /// A quota of 1 MiB holds about 600 tasks. The results must leave room for them.
 const RESULTS_PER_MIB_MAX: u64 = 300;
 
-/// Nobody reads the results of tasks, and they must not fill the quota.
+/// Unread results must stay and hold up their tasks, and read results must make room.
 #[derive(Debug, clap::Args)]
 pub struct Unread {
     /// Number of tasks.
@@ -56,9 +57,10 @@ impl Scenario for Unread {
                 queue.push_all(first..end).await?;
                 println!("{end} pushed");
             }
-            until_finished(queue).await.map(|()| stopper.stop())
+            Ok(())
         };
-        match tokio::try_join!(working, producing)?.0 {
+        let reading = async { self.read_late(queue).await.map(|()| stopper.stop()) };
+        match tokio::try_join!(working, producing, reading)?.0 {
             worked if worked.finished == self.tasks => Ok(()),
             worked => Err(format!("not each task has one result: {worked:?}").into()),
         }
@@ -67,7 +69,7 @@ impl Scenario for Unread {
     async fn check(&mut self, [queue, _]: Self::Round, _: &mut Cluster) -> Result<String> {
         let left = queue.info().await?.count(TaskState::Done);
         let figures = format!("{} tasks, {left} results left", self.tasks);
-        if (1..self.quota * RESULTS_PER_MIB_MAX).contains(&left) {
+        if left < self.quota * RESULTS_PER_MIB_MAX {
             Ok(figures)
         } else {
             Err(figures.into())
@@ -75,17 +77,30 @@ impl Scenario for Unread {
     }
 }
 
-/// Waits until no task is waiting or running. Fails if their number stays the same for too long.
-async fn until_finished(queue: &Tasks<u64, u64>) -> Result {
-    let (mut least, mut since) = (u64::MAX, Instant::now());
-    while since.elapsed() < STALL {
-        let info = queue.info().await?;
-        match info.count(TaskState::Waiting) + info.count(TaskState::Running) {
-            0 => return Ok(()),
-            open if open < least => (least, since) = (open, Instant::now()),
-            _ => {}
+impl Unread {
+    /// Waits until unread results hold up the tasks, and then reads the result of each input.
+    async fn read_late(&self, queue: &Tasks<u64, u64>) -> Result {
+        loop {
+            let reasons = queue.pending_reasons().await?;
+            let done = queue.info().await?.count(TaskState::Done);
+            let is_full = |cause| matches!(cause, Cause::QuotaFull { .. });
+            if reasons.into_iter().any(|reason| is_full(reason.cause)) {
+                println!("the tasks wait behind {done} unread results");
+                break;
+            }
+            if done == self.tasks {
+                return Err("the quota holds all results: push more tasks".into());
+            }
+            sleep(Duration::from_millis(500)).await;
         }
-        sleep(Duration::from_millis(100)).await;
+        let mut missing: BTreeSet<_> = (0..self.tasks).collect();
+        let mut results = queue.follow().await?;
+        while !missing.is_empty() {
+            let Ok(Some(finished)) = timeout(STALL, results.next()).await else {
+                return Err(format!("{} results are missing", missing.len()).into());
+            };
+            missing.remove(&(finished?.result? - 1));
+        }
+        Ok(())
     }
-    Err(format!("{least} tasks do not finish").into())
 }

@@ -229,7 +229,7 @@ pub(crate) struct MapOptions {
     /// Keep successful results even if the command, the program or the files have changed
     #[arg(long, requires = "resume")]
     keep_done: bool,
-    /// Retention time of the job's results [default: 604800, a week]
+    /// Retention time of the job's results [default: until a week after they are read]
     #[arg(long, value_name = "SECONDS", requires = "job", value_parser = seconds)]
     pub(super) keep_results: Option<Duration>,
     /// Number of programs to run concurrently on this host. With 0, only other workers run the

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::json;
 use super::terminal;
-use super::{Queue, print_dissents, print_evictions, print_hint, show};
+use super::{Queue, print_dissents, print_hint, show};
 use crate::authors::short_name;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -30,7 +30,6 @@ pub(super) async fn queues(space: &Space, output: &Output) -> Result<Exit, Failu
         output.lines(counts(&queues))?;
     }
     for queue in &queues {
-        print_evictions(queue, output);
         print_dissents(queue, output);
     }
     for queue in queues
@@ -102,7 +101,6 @@ pub(super) async fn queue(
         }
     }
     output.lines(lines)?;
-    print_evictions(&info, output);
     print_dissents(&info, output);
     print_pending_reasons(queue, output).await?;
     Ok(Exit::Done)

@@ -134,16 +134,6 @@ fn print_dissents(queue: &QueueInfo, output: &Output) {
     }
 }
 
-fn print_evictions(queue: &QueueInfo, output: &Output) {
-    if queue.dropped > 0 {
-        output.message(&format!(
-            "queue {:?}: workers evicted about {} to free quota; results of a job or with --keep-results are never evicted",
-            queue.name,
-            terminal::counted(queue.dropped, "result"),
-        ));
-    }
-}
-
 /// Attaches a program's command line, if any, to the queue. If a path names the program, a job
 /// also hashes the file, and notices a change when it resumes. A job does not hash a program from
 /// `PATH`, because `gzip` differs between distributions.

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::args::WaitOptions;
 use super::json::with;
 use super::pending::PendingReporter;
-use super::{Queue, print_evictions, print_hint, terminal};
+use super::{Queue, print_hint, terminal};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::output::pipe;
@@ -180,8 +180,8 @@ pub(super) async fn list(queue: &Queue, follow: bool, output: &Output) -> Result
         queue.results()
     };
     match queue.info().await {
-        Ok(info) if info.total() == 0 && info.dropped == 0 => print_hint(queue, output).await,
-        Ok(info) => print_evictions(&info, output),
+        Ok(info) if info.total() == 0 => print_hint(queue, output).await,
+        Ok(_) => {}
         // With `--follow`, the command keeps waiting during outages.
         Err(_) if follow => {}
         Err(error) => return Err(error.into()),

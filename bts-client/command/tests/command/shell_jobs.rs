@@ -160,7 +160,7 @@ fn shell_full_pipe_changes_no_outcome() {
 }
 
 #[test]
-fn shell_kept_results_hold_up_only_their_submitter_and_drops_are_reported() {
+fn shell_kept_results_and_unread_results_hold_up_only_their_submitter() {
     let site = Site::with_processes(
         1,
         "",
@@ -171,23 +171,25 @@ fn shell_kept_results_hold_up_only_their_submitter_and_drops_are_reported() {
         eventually 'bts tasks ls 2>&1 | grep "the tasks of eve wait"'
         bts tasks wait q bob/$(echo 3 | bob tasks push q) | wc -c
         for id in $(cat ids); do bts tasks wait q eve/$id | wc -c; bts tasks rm q eve/$id > removed; done | uniq -c | tr -s ' '
-        yes 60000 | head -10 | bob tasks push q > ids
-        eventually 'bts tasks results q 2>&1 | grep "evicted about"'
-        code bts tasks wait q bob/$(head -1 ids) 2>&1 | grep -c 'to free quota'"#;
-    step(&site, script, "3\n 20 60000\n1\n");
+        yes 60000 | head -14 | bob tasks push q > ids
+        eventually 'bts tasks ls 2>&1 | grep "the tasks of bob wait"'
+        echo 1 | bob tasks push q 2>&1 >> ids | grep -c 'unread or kept results'
+        for id in $(cat ids); do bob tasks wait q $id | wc -c; done | uniq -c | tr -s ' '"#;
+    step(&site, script, "3\n 20 60000\n1\n 14 60000\n 1 1\n");
 }
 
-/// The results that stay overdraw the quota, so no drop makes room for its report.
+/// The submitter has no quota for its acknowledgements.
 #[test]
-fn shell_drops_go_on_with_a_full_quota_and_are_reported_later() {
+fn shell_reader_with_a_full_quota_removes_what_holds_up_its_tasks() {
     let site = Site::with_processes(1, "", SMALL_QUOTA);
-    let script = r#"seq 20 | push q
-        fill() { bts --timeout 3 out $(printf '("filler","%015000d") ' $(seq 70)) 2>&1; }; eventually 'fill | grep "bts cluster spaces"'
-        start work q -j 1 --results-max 5 -- printf %015000d {}
-        eventually 'counts q | grep "^q 0 0 0 0 [1-9] "'
-        for n in $(seq 20); do bts inp '("filler", _)' > taken || break; done
-        eventually 'bts tasks ls 2>&1 | grep -E "evicted about [1-9][0-9] "'"#;
-    step(&site, script, "");
+    let script = r#"seq 60 | bob tasks push q > ids
+        start work q -j 1 -- printf %015000d {}
+        eventually 'bts tasks ls 2>&1 | grep "the tasks of bob wait"'
+        for size in 15000 1; do
+            fill() { bob --timeout 2 out $(printf "(\"filler\",\"%0${size}d\") " $(seq 70)) 2>&1; }; eventually 'fill | grep "bts cluster spaces"'
+        done
+        bob tasks wait q $(cat ids) | wc -c"#;
+    step(&site, script, "900000\n");
 }
 
 #[test]

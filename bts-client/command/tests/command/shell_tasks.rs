@@ -359,7 +359,7 @@ builds  0        0          0        0        1     1       0          0
 
 FAILED  TASK   ERROR
 bad     "bad"  exit code 1: disk \u{1b}full
-{"queue":"builds","blocked":0,"scheduled":0,"waiting":0,"running":0,"done":1,"failed":1,"cancelled":0,"workers":0,"dropped":0,"jobs":[]}
+{"queue":"builds","blocked":0,"scheduled":0,"waiting":0,"running":0,"done":1,"failed":1,"cancelled":0,"workers":0,"jobs":[]}
              good: module 999
 state        failed
 attempts

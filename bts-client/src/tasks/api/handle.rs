@@ -21,6 +21,7 @@ use crate::tasks::inspect::info::TaskInfo;
 use crate::tasks::inspect::logs::{self, LogPart};
 use crate::tasks::inspect::payload::{self, Payload};
 use crate::tasks::inspect::pending_reason::{self, Cause, PendingReason};
+use crate::tasks::inspect::reading::Unread;
 use crate::tasks::ordinary::{self, Heartbeat};
 use crate::tasks::record::names::Need;
 use crate::tasks::record::tuple::Phase;
@@ -107,7 +108,7 @@ impl<R> Handle<R> {
     /// - [`Error::TaskFailed`] if the task failed or was cancelled, or if its files were not saved.
     ///   A handle saves only the files that its [queue](crate::tasks::Tasks::with_files) or its
     ///   [push](crate::tasks::Push::returning) names.
-    /// - [`Error::TaskGone`] if the task was removed, or its result was evicted.
+    /// - [`Error::TaskGone`] if the task was removed, or its result has expired after it was read.
     /// - [`Error::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has
     ///   set. The task stays in the queue. Without that timeout, the call also waits through
     ///   outages.
@@ -141,8 +142,12 @@ impl<R> Handle<R> {
     where
         R: DeserializeOwned,
     {
-        let ended = calls::run(self.wait_for_end()).await?;
-        decoded(&self.id, ended)
+        let (ended, unread) = calls::run(self.wait_for_end()).await?;
+        let ended = decoded(&self.id, ended)?;
+        if let Some(unread) = unread {
+            unread.acknowledge(&ended.result);
+        }
+        Ok(ended)
     }
 
     /// Removes the task if it has finished, which frees its id. Returns whether the task was
@@ -200,7 +205,7 @@ impl<R> Handle<R> {
         }
     }
 
-    async fn wait_for_end(&self) -> Result<Ended<Field>, Error> {
+    async fn wait_for_end(&self) -> Result<(Ended<Field>, Option<Unread>), Error> {
         let found = self.until_finished().await?;
         let (queue, _) = self.for_reading();
         let mut ended = None;
@@ -218,7 +223,9 @@ impl<R> Handle<R> {
         {
             heartbeat.check(&queue).await?;
         }
-        self.or_gone(ended).await
+        let (found, ended) = self.or_gone(found.zip(ended)).await?;
+        let unread = Unread::of(&queue, &found, &ended).await?;
+        Ok((ended, unread))
     }
 
     /// Returns the queue to read from during a wait, and the timeout of the wait.

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::future::ready;
 
 use bts_core::message::FoundVersion;
-use bts_core::template::{Origin, Template};
+use bts_core::template::{Origin, Pattern, Template};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt, TryStreamExt};
 
@@ -19,7 +19,7 @@ use crate::tasks::inspect::info::TaskInfo;
 use crate::tasks::inspect::pending_reason::{self, PendingReason};
 use crate::tasks::record::tuple::{Position, RUN, group_field};
 use crate::tasks::record::{FailureReason, Group, TaskState};
-use crate::tasks::store::{CONCURRENT, Queue, Stored, drops, job_list};
+use crate::tasks::store::{CONCURRENT, Queue, Stored, acknowledgements, job_list};
 use crate::tasks::work::ClaimScope;
 
 /// Number of checked tasks whose runs a listing reads concurrently.
@@ -141,7 +141,7 @@ impl<T, R> Tasks<T, R> {
                 queue.free_all(None),
                 queue.remove_all(queue.latches(), |_| true),
                 queue.remove_all(job_list::template(queue, None), |_| true),
-                queue.remove_all(drops::template(Some(&queue.name)), |_| true),
+                queue.remove_all(acknowledgements::template(queue), |_| true),
             )?;
             let skipped = count_protected(queue, queue.tasks([])).await?;
             unless_skipped(tasks + checked + runs, skipped)
@@ -171,6 +171,9 @@ impl<T, R> Tasks<T, R> {
             let removed = remove_group(&self.queue, &job, belongs).await?;
             if submitter == self.queue.me() {
                 self.queue.free_all(Some(&job)).await?;
+                let mut read = acknowledgements::template(&self.queue);
+                read.patterns[Position::Group as usize] = Pattern::Exact(group_field(Some(&job)));
+                self.queue.remove_all(read, belongs).await?;
             }
             let tasks = self
                 .queue

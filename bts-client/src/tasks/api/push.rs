@@ -4,17 +4,18 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
 use super::handle::Handle;
 use super::settings::Tasks;
 use crate::access::{millis, now_ms};
 use crate::error::Error;
-use crate::runtime::calls;
+use crate::runtime::calls::{self, CallState};
 use crate::runtime::host;
 use crate::tasks::checked;
 use crate::tasks::inspect::found::{Found, Target};
+use crate::tasks::inspect::pending_reason::warn_if_share_is_full;
 use crate::tasks::local::files::{Files, Scanned};
 use crate::tasks::ordinary::unique::Pushed;
 use crate::tasks::ordinary::{self, Comparison, Heartbeat, Prerequisites};
@@ -235,7 +236,11 @@ impl<T: Serialize, R> Tasks<T, R> {
                     Box::new(self.clone().with_files(files))
                 });
             let tasks = with_files.as_deref().unwrap_or(self);
-            calls::run(tasks.push_inputs(inputs?, options)).await
+            let pushing = calls::run(tasks.push_inputs(inputs?, options));
+            let warning = CallState::begin()
+                .scope(warn_if_share_is_full(&self.queue))
+                .map(Ok);
+            Ok(tokio::try_join!(pushing, warning)?.0)
         }
     }
 

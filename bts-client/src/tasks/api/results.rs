@@ -21,6 +21,7 @@ use crate::runtime::mutex::lock;
 use crate::runtime::stream::ResultStream;
 use crate::tasks::checked::{Checked, Verdict, entry, settle_all};
 use crate::tasks::inspect::found::{Ended, Found, Target, or_failed};
+use crate::tasks::inspect::reading::Earlier;
 use crate::tasks::ordinary;
 use crate::tasks::record::Task;
 use crate::tasks::record::tuple::{Phase, Position};
@@ -55,10 +56,9 @@ where
     R: DeserializeOwned + Send + 'static,
 {
     /// Returns the finished tasks of this client key and of the [trusted](Self::trust) submitters,
-    /// for each submitter roughly in completion order. The tasks stay in the queue. An unreadable
+    /// for each submitter roughly in completion order. The tasks stay in the queue, and those of this
+    /// client key now [count as read](Self::keep_results). An unreadable
     /// result counts as a failure. The checked tasks of other clients are omitted.
-    /// [`QueueInfo::dropped`](crate::tasks::QueueInfo::dropped) says whether workers have evicted
-    /// results.
     ///
     /// # Errors
     ///
@@ -79,7 +79,7 @@ where
     }
 
     /// Returns the finished tasks like [`results`](Self::results), and then each task that finishes
-    /// later. The stream skips only results that are evicted or removed while it lags behind. A
+    /// later. The stream skips only results that expire or are removed while it lags behind. A
     /// retried task appears again.
     ///
     /// # Errors
@@ -166,10 +166,12 @@ where
     R: DeserializeOwned + Send + 'static,
 {
     let skipped = Arc::new(Mutex::new(Skipped::new(queue.entries())));
+    let earlier = Arc::<Earlier>::default();
     ResultStream::new(tasks.try_filter_map(move |listed| {
         let queue = queue.clone();
         let skipped = Arc::clone(&skipped);
-        async move { read(&queue, listed, &skipped).await }
+        let earlier = Arc::clone(&earlier);
+        async move { read(&queue, listed, &skipped, &earlier).await }
     }))
 }
 
@@ -178,6 +180,7 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
     queue: &Queue,
     listed: Found,
     skipped: &Mutex<Skipped>,
+    earlier: &Earlier,
 ) -> Result<Option<Finished<T, R>>, Error> {
     if !listed.state().is_finished() || listed.check_own(queue).is_err() {
         return Ok(None);
@@ -201,13 +204,19 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
         }
     };
     let collected = directories::collect(queue, &listed, None).await;
-    let Some(Ended { result, verdict }) = or_failed(collected.map(|(ended, _)| ended))? else {
+    let Some(ended) = or_failed(collected.map(|(ended, _)| ended))? else {
         return Ok(None);
     };
+    let unread = earlier.unread(queue, &listed, &ended).await?;
+    let Ended { result, verdict } = ended;
+    let result = result.and_then(|field| from_field(&field).map_err(Failed::unreadable));
+    if let Some(unread) = unread {
+        unread.acknowledge(&result);
+    }
     Ok(Some(Finished {
         id: id.clone(),
         task,
-        result: result.and_then(|field| from_field(&field).map_err(Failed::unreadable)),
+        result,
         verdict,
     }))
 }

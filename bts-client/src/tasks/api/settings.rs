@@ -19,7 +19,7 @@ use crate::tasks::inspect::info::TaskInfo;
 use crate::tasks::local::files::Files;
 use crate::tasks::ordinary::Heartbeat;
 use crate::tasks::record::short_hash;
-use crate::tasks::record::{Resources, Terms};
+use crate::tasks::record::{Resources, Terms, UNTIL_READ};
 use crate::tasks::store::Queue;
 use crate::tasks::work::{self, Worker};
 
@@ -93,15 +93,15 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
-    /// Sets the retention time of finished tasks. No worker evicts them earlier: if they fill their
-    /// submitter's share of a worker's quota, that worker leaves the submitter's other tasks
-    /// waiting. With zero, a task that succeeds is deleted at once.
+    /// Sets the retention time of finished tasks, whether or not they are read. No worker evicts them
+    /// earlier: if they fill their submitter's share of a worker's quota, its other tasks wait. With
+    /// zero, only failures are kept.
     ///
-    /// By default, tasks stay for 24 hours, or until there are [too many](Worker::results_max). If
-    /// `time` is zero, failed tasks still have this default retention.
+    /// By default, an outcome stays until this client key has read it, and then for 24 hours, or
+    /// until there are [too many](Worker::results_max). An empty success counts as read.
     #[must_use]
     pub fn keep_results(mut self, time: Duration) -> Self {
-        self.terms.limits.keep_ms = Some(millis(time));
+        self.terms.limits.keep_ms = Some(millis(time).min(UNTIL_READ - 1));
         self
     }
 

@@ -13,7 +13,7 @@ use super::record::{AGREEMENT, Agreement, CHECKED, Checked, FIELDS, GROUP, PROPO
 use crate::access::{Access, now_ms};
 use crate::error::Error;
 use crate::tasks::record::tuple::{InvalidEntry, Position, group_field, propose};
-use crate::tasks::record::{Group, check_queue};
+use crate::tasks::record::{Group, UNTIL_READ, check_queue};
 use crate::tasks::store::{PushHash, Queue, Signed, hash_of_access, validated, verify_access};
 use crate::tuple::Field;
 
@@ -142,7 +142,16 @@ impl Entry {
     /// Works like [`Queue::verify`]. The submitter must also be the author, because no other client
     /// changes a checked task.
     pub(crate) fn verify(queue: &Queue, found: &FoundVersion) -> Result<Self, InvalidEntry> {
-        let task = Checked::parse(&found.tuple)?;
+        let mut task = Checked::parse(&found.tuple)?;
+        let timer = found
+            .attributes
+            .as_ref()
+            .and_then(|all| all.expiry.as_ref());
+        // An earlier release gives an unread task a timer that never ends.
+        let timer =
+            timer.filter(|timer| task.state().is_finished() && timer.ttl_ms < UNTIL_READ / 2);
+        task.roster.round.kept_until =
+            timer.map(|timer| timer.written_at_ms.saturating_add(timer.ttl_ms));
         let roster = codec::encode(&task.roster);
         hash_of_task(queue, &task).verify(&found.id, Signed::State(&roster), &task.signature)?;
         if found.author().as_ref() != found.id.creator() || check_queue(&queue.name).is_err() {

@@ -14,7 +14,9 @@ use crate::large::reference::bytes_of;
 use crate::tasks::record::tuple::{
     InvalidEntry, Phase, Position, VERSION, expiring_after, group_field, json, rank,
 };
-use crate::tasks::record::{FailureReason, Fingerprint, PLACES_PER_MS, TaskState, Terms, check_id};
+use crate::tasks::record::{
+    FailureReason, Fingerprint, Limits, PLACES_PER_MS, Retention, TaskState, Terms, check_id,
+};
 use crate::tuple::{Field, Tuple};
 
 /// The first field of a checked task, and of a proposal, whose id may not be unique yet.
@@ -68,6 +70,9 @@ pub(crate) struct Round {
     pub(crate) conclusion: Conclusion,
     /// When the task finished, in Unix milliseconds.
     pub(crate) ended: Option<u64>,
+    /// When the task expires, if its submitter has read it. Stored as the timer of the tuple.
+    #[serde(skip)]
+    pub(crate) kept_until: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -126,8 +131,8 @@ impl Checked {
             .ok_or(InvalidEntry::Malformed)
     }
 
-    /// Returns the content that stores the task. If the submitter never polls again, the task is
-    /// kept as long as if it had finished at its deadline.
+    /// Returns the content that stores the task. If the submitter never polls again, a task with a
+    /// retention time is kept as long as if it had finished at its deadline.
     pub(super) fn content(&self, queue: &str, access: &Access, now: u64) -> NewTuple {
         let round = &self.roster.round;
         let phase = if self.state().is_finished() {
@@ -149,16 +154,36 @@ impl Checked {
             self.agreement().into(),
         ]);
         let end = round.ended.unwrap_or(self.deadline_ms());
-        let gone = end.saturating_add(self.terms.limits.retention_ms());
-        let with_time = expiring_after(gone.saturating_sub(now), now);
+        let gone = self
+            .retention()
+            .timer_ms()
+            .map(|keep_ms| end.saturating_add(keep_ms));
+        let with_time = gone
+            .or(round.kept_until)
+            .map(|gone| expiring_after(gone.saturating_sub(now), now));
         let attributes = Some(Attributes {
             read: access.read.clone(),
             take: access.take.clone(),
-            expiry: self.terms.expiring_with_parent().or(Some(with_time)),
+            expiry: self.terms.expiring_with_parent().or(with_time),
             rank: Some(rank(0, round.place)),
             ..Attributes::default()
         });
         NewTuple { tuple, attributes }
+    }
+
+    /// Returns whether the task has no timer until its submitter reads it.
+    pub(crate) fn awaits_reader(&self) -> bool {
+        let has_timer = self.terms.parent.is_some() || self.roster.round.kept_until.is_some();
+        self.retention() == Retention::UntilRead && !has_timer
+    }
+
+    fn retention(&self) -> Retention {
+        match Retention::of(&self.terms, Limits::default()) {
+            Retention::UntilRead if self.state() == TaskState::Cancelled => {
+                Retention::Exactly(Retention::after_reading_ms(self.terms.group.as_ref()))
+            }
+            retention => retention,
+        }
     }
 
     pub(crate) fn state(&self) -> TaskState {

@@ -125,7 +125,7 @@ impl OldTask {
             cancel(&mut task);
         }
         if let Some((reused, ended)) = history.reused.zip(task.history.ended) {
-            let retention_ms = task.terms.limits.on(task.history.limits).retention_ms();
+            let retention_ms = task.retention().timer_ms().unwrap_or(u64::MAX);
             let keep_ms = retention_ms.saturating_add(reused.saturating_sub(ended));
             task.terms.limits.keep_ms = Some(keep_ms);
         }

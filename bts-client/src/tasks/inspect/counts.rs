@@ -12,9 +12,9 @@ use crate::space::Space;
 use crate::tasks::checked::{self, Agreement, entry};
 use crate::tasks::record::tuple::{self, InvalidEntry, Position, TASK};
 use crate::tasks::record::{TaskState, check_id, check_queue};
+use crate::tasks::store::Queue;
 use crate::tasks::store::presence::{self, WorkerInfo};
 use crate::tasks::store::validated::{self, Groups, Skipped};
-use crate::tasks::store::{Queue, drops};
 use crate::tuple::Field;
 
 /// The number of tasks in each state.
@@ -38,10 +38,6 @@ pub struct QueueInfo {
     pub tasks: StateCounts,
     /// The task counts of each [job](crate::tasks::Tasks::map_job).
     pub jobs: BTreeMap<String, StateCounts>,
-    /// The approximate number of finished tasks that workers
-    /// [evicted](crate::tasks::Worker::results_max) early. The count is reset one day after the
-    /// last eviction.
-    pub dropped: u64,
     /// The number of [checked](crate::tasks::Tasks::checked) tasks in which an attester delivered a
     /// different result, as far as the submitters have seen.
     pub differed: u64,
@@ -146,11 +142,10 @@ impl Census {
         };
         let tasks = tuple::template([(Position::Kind, TASK.into())]);
         let by = [Position::Queue, Position::State, Position::Group].map(|position| position as u8);
-        let (ordinary, checked, workers, dropped) = tokio::try_join!(
+        let (ordinary, checked, workers) = tokio::try_join!(
             count(tasks, &by, verify_ordinary),
             count(entry::template([]), &entry::COUNTED_BY, verify_checked),
             count(presence::template(None), &[1], verify_worker),
-            drops::count(space),
         )?;
         let mut census = Self::default();
         let mut skipped = Skipped::new(entries);
@@ -166,9 +161,6 @@ impl Census {
                 }
                 _ => skipped.add_unseen(number),
             }
-        }
-        for (name, number) in dropped {
-            census.queue(&name).dropped = number;
         }
         Ok(census)
     }
@@ -282,16 +274,10 @@ pub(crate) async fn gone(queue: &Queue, id: &str, note: Option<String>) -> Error
     let census = Census::take(&queue.space, OnOverflow::Fail)
         .await
         .unwrap_or_default();
-    let dropped = census.queues.get(&queue.name).filter(|info| info.dropped > 0).map(|info| {
-        format!(
-            "workers evicted about {} results to free quota; results that you ask to keep are never evicted",
-            info.dropped
-        )
-    });
     Error::TaskGone {
         id: id.into(),
         queue: queue.name.clone(),
-        hint: note.or(dropped).or(similar(&census, &queue.name)),
+        hint: note.or(similar(&census, &queue.name)),
     }
 }
 

@@ -8,8 +8,8 @@ use crate::space::{BINDING, Space};
 use crate::tasks::checked;
 use crate::tasks::record::log::{self, LOG};
 use crate::tasks::record::tuple::{self, CHARGE, FIELDS, PROPOSAL, RUN, TASK};
+use crate::tasks::store::acknowledgements::READ;
 use crate::tasks::store::binding;
-use crate::tasks::store::drops::{self, DROPS};
 use crate::tasks::store::job_list::{self, JOB_LIST};
 use crate::tasks::store::latch::{self, LATCH};
 use crate::tasks::store::presence::{self, WORKER};
@@ -25,12 +25,11 @@ pub fn is_internal(first: &Field, fields: usize) -> bool {
         return false;
     };
     match kind.as_str() {
-        TASK | RUN | PROPOSAL | CHARGE => fields == FIELDS,
+        TASK | RUN | PROPOSAL | CHARGE | READ => fields == FIELDS,
         checked::CHECKED | checked::PROPOSAL => fields == checked::FIELDS,
         BINDING => fields == binding::FIELDS,
         LATCH => fields == latch::FIELDS,
         WORKER => fields == presence::FIELDS,
-        DROPS => fields == drops::FIELDS,
         JOB_LIST => fields == job_list::FIELDS,
         LOG => fields == log::FIELDS,
         HEARTBEAT => fields == HEARTBEAT_FIELDS,

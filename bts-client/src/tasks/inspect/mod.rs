@@ -7,3 +7,4 @@ pub(super) mod internal;
 pub(super) mod logs;
 pub(super) mod payload;
 pub(super) mod pending_reason;
+pub(crate) mod reading;

@@ -11,6 +11,7 @@ use super::found::Found;
 use super::info::unfinished_dependencies;
 use crate::access::now_ms;
 use crate::error::Error;
+use crate::runtime::clock::uptime;
 use crate::tasks::record::tuple::{Phase, Position, Stage};
 use crate::tasks::record::{DECLINED, Resources, Status};
 use crate::tasks::store::presence::{self, WorkerInfo};
@@ -66,7 +67,7 @@ pub enum Cause {
         /// The reason that the worker gave.
         reason: String,
     },
-    /// The submitter's retained results and retries fill its share of the quota on every worker.
+    /// The submitter's unread or retained results, and its retries, fill its share of the quota on every worker.
     QuotaFull {
         /// The name of the submitter.
         submitter: String,
@@ -121,7 +122,7 @@ impl fmt::Display for PendingReason {
             }
             Cause::QuotaFull { submitter } => write!(
                 f,
-                "queue {queue:?}: the tasks of {submitter} wait, because this client's kept results and retries fill its quota share on all workers: remove results with `bts tasks rm`, or raise the quota"
+                "queue {queue:?}: the tasks of {submitter} wait, because unread or kept results and retries fill its quota share on all workers: read the results with its key, remove them, push with `--keep-results 0`, or raise the quota"
             ),
             Cause::WorkersFail => write!(
                 f,
@@ -171,6 +172,39 @@ pub(crate) async fn of_scope(
             .await?;
     }
     explain(queue, &tasks).await
+}
+
+/// Returns whether a worker leaves this client's tasks waiting for lack of quota.
+pub(crate) async fn is_share_full(queue: &Queue) -> Result<bool, Error> {
+    let me = queue.name_of(queue.me());
+    let workers = presence::list(&queue.space, Some(&queue.name)).await?;
+    let is_full = |worker: &WorkerInfo| worker.full_for.contains(&me);
+    Ok(workers.iter().any(is_full))
+}
+
+/// Tells a program that only pushes why its tasks wait. Checks once a minute in each space.
+pub(crate) async fn warn_if_share_is_full(queue: &Queue) {
+    if !queue
+        .entries()
+        .should_warn("full share", uptime().as_secs() / 60)
+    {
+        return;
+    }
+    // Any client can make the list of workers long.
+    let is_full = tokio::select! {
+        biased;
+        is_full = Box::pin(is_share_full(queue)) => is_full.unwrap_or(false),
+        () = queue.sleep(Duration::from_secs(1)) => false,
+    };
+    if is_full {
+        let submitter = queue.name_of(queue.me());
+        let reason = PendingReason {
+            queue: queue.name.clone(),
+            task: String::new(),
+            cause: Cause::QuotaFull { submitter },
+        };
+        tracing::warn!("{reason}");
+    }
 }
 
 /// Returns the first pending reason for each kind of cause.

@@ -27,7 +27,7 @@ use crate::error::failed::Failed;
 use crate::runtime::calls;
 use crate::tasks::api::settings::Tasks;
 use crate::tasks::record::tuple::{Position, group_field};
-use crate::tasks::record::{FailureReason, Fingerprint, Group, ID_BYTES_MAX};
+use crate::tasks::record::{FailureReason, Fingerprint, Group, ID_BYTES_MAX, Retention};
 use crate::tasks::store::{Queue, charges, is_interrupted, job_list, polling};
 use crate::tasks::work::{ClaimScope, JobScope};
 use crate::tuple::Field;
@@ -49,7 +49,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     ///
     /// Once this client key has saved the returned files of a task, the cluster deletes its copies.
     /// A resume runs an input again if these files are no longer on this host. Each result stays
-    /// for a week, or for the [retention time](Self::keep_results) that you set, or until you
+    /// until a week after this client key has read it, or for the [retention time](Self::keep_results) that you set, or until you
     /// [remove the job](Self::remove_job).
     ///
     /// The name `CLIENT/NAME` reads the job of another client. The call then pushes nothing, so a
@@ -235,7 +235,8 @@ impl Job {
         let ids: Vec<_> = ids.chain(others.iter().map(String::as_str)).collect();
         let last = used.iter().flatten().next_back();
         let last = last.and_then(|task| task.target.entry());
-        let keep = Duration::from_millis(tasks.terms.limits.retention_ms());
+        let week_ms = Retention::after_reading_ms(tasks.terms.group.as_ref());
+        let keep = Duration::from_millis(tasks.terms.limits.keep_ms.unwrap_or(week_ms));
         loop {
             match job_list::write(&tasks.queue, name, &ids, last, keep).await {
                 Err(error) if is_interrupted(&error) => {}

@@ -141,6 +141,7 @@ pub(super) async fn collect(
         }
         return Ok((Report::Whole(failure(removed())), None));
     };
+    news.note_unread(queue, &finished, &ended).await?;
     // Only tasks that may be batched report their duration, so the submitter batches no others.
     let may_share = tasks.heartbeat.is_some() && queue.files.allows_batches();
     let report = match (&finished, ended.result) {

@@ -1,5 +1,6 @@
 //! The stream of a map's results, and the status that the map's driver shares with the program.
 
+use std::collections::HashMap;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -24,12 +25,14 @@ use crate::runtime::mutex::lock;
 use crate::runtime::shutdown::ShutdownGuard;
 use crate::tasks::api::settings::Tasks;
 use crate::tasks::checked::Verdict;
-use crate::tasks::inspect::found::Found;
+use crate::tasks::inspect::found::{Ended, Found};
 use crate::tasks::inspect::pending_reason::{self, PendingReason};
+use crate::tasks::inspect::reading::{Earlier, Unread};
 use crate::tasks::record::FailureReason;
 use crate::tasks::store::presence::WorkerInfo;
 use crate::tasks::store::{Queue, recheck_after};
 use crate::tasks::work::{ClaimScope, Worker};
+use crate::tuple::Field;
 use crate::value::from_field;
 
 /// The capacity of the channel of results that the program has not read yet.
@@ -82,6 +85,9 @@ pub struct MapProgress {
 #[derive(Debug, Default)]
 pub(super) struct MapStatus {
     progress: Mutex<MapProgress>,
+    /// The results of a job that are on their way to the program, by their ids.
+    unread: Mutex<HashMap<String, Unread>>,
+    earlier: Earlier,
     unexpected_worker: OnceLock<String>,
 }
 
@@ -270,9 +276,18 @@ impl<R: DeserializeOwned> Map<R> {
 
     fn convert(&mut self, output: Output) -> Result<R, Failed> {
         self.index = output.position;
+        let unread = output
+            .task
+            .as_ref()
+            .and_then(|id| lock(&self.news.unread).remove(id));
         self.task_id = output.task.map(|id| format!("{}{id}", self.id_prefix));
         self.verdict = output.ended.verdict;
-        from_field(&output.ended.result?).map_err(Failed::unreadable)
+        let result = output.ended.result;
+        let result = result.and_then(|field| from_field(&field).map_err(Failed::unreadable));
+        if let Some(unread) = unread {
+            unread.acknowledge(&result);
+        }
+        result
     }
 }
 
@@ -305,6 +320,17 @@ impl Stop {
 }
 
 impl MapStatus {
+    pub(super) async fn note_unread(
+        &self,
+        queue: &Queue,
+        finished: &Found,
+        ended: &Ended<Field>,
+    ) -> Result<(), Error> {
+        let unread = self.earlier.unread(queue, finished, ended).await?;
+        lock(&self.unread).extend(unread.map(|unread| (finished.id().into(), unread)));
+        Ok(())
+    }
+
     /// Raises the numbers of done and failed inputs to at least these values.
     pub(super) fn raise_progress(&self, done: u64, failed: u64) {
         let mut progress = lock(&self.progress);

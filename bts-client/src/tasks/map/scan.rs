@@ -2,7 +2,6 @@
 //! run.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, VersionId};
@@ -14,7 +13,7 @@ use sha2::{Digest, Sha256};
 use super::plan::{self, JobRun, Planned, PreviousTask, Resume};
 use super::requests::id_in_job;
 use super::submitter::{Queued, Retention};
-use crate::access::{Access, millis};
+use crate::access::Access;
 use crate::error::{Error, JobConflict, if_usable};
 use crate::tasks::api::settings::Tasks;
 use crate::tasks::checked::entry;
@@ -30,8 +29,6 @@ use crate::tasks::save::directories::Names;
 use crate::tasks::store::{CONCURRENT, Queue, Stored, job_list};
 use crate::tuple::Field;
 
-/// The default retention time of a job's results.
-const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Number of tasks whose inputs are read concurrently.
 const READ_AT_ONCE: usize = 8;
 const INPUT_HASH_BYTES: usize = 16;
@@ -71,7 +68,6 @@ impl Job {
             ));
         }
         tasks.terms.group = Some(Group::Job(name.into()));
-        tasks.terms.limits.keep_ms.get_or_insert(millis(KEEP));
         tasks.queue = tasks.queue.with_files(tasks.files_with_program());
         Ok(Self {
             tasks,

@@ -19,6 +19,7 @@ pub(crate) mod names;
 pub(crate) mod parts;
 mod placeholders;
 mod resources;
+mod retention;
 mod state;
 mod step;
 mod task;
@@ -30,6 +31,7 @@ pub(crate) use crate::error::failed::FailureReason;
 pub(crate) use fingerprint::{Fingerprint, Kind};
 pub use placeholders::TextTemplate;
 pub use resources::Resources;
+pub(crate) use retention::{Retention, UNTIL_READ};
 pub use state::{Priority, TaskState};
 pub(crate) use step::{
     Activity, Claimant, DECLINED, ERROR_BYTES, Event, LOST_BEFORE_ALONE, Renewal, Step, Success,

@@ -18,7 +18,6 @@ pub(crate) const PLACES_PER_MS: u64 = 32;
 pub(crate) const CANCELLED: &str = "cancelled";
 pub(crate) const ID_BYTES_MAX: usize = 200;
 const QUEUE_BYTES_MAX: usize = 200;
-const KEEP_MS: u64 = 24 * 3_600_000;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Task {
@@ -371,11 +370,6 @@ impl Task {
         matches!(self.terms.form, Form::Batch(_) | Form::Parts(2..))
     }
 
-    /// Returns whether a worker with these settings must store the result.
-    pub(crate) fn wants_result(&self, worker: Limits) -> bool {
-        self.terms.parent.is_some() || self.terms.limits.on(worker).keep_ms != Some(0)
-    }
-
     pub(crate) fn was_declined_by(&self, worker: &str) -> bool {
         self.history.decliners.contains(&hash_of(worker))
     }
@@ -389,26 +383,16 @@ impl Terms {
 }
 
 impl Limits {
-    /// Returns the effective settings of a task on a worker with these settings.
+    /// Returns the effective settings of a task on a worker with these settings, except for its
+    /// [retention](super::Retention::of).
     pub(crate) fn on(self, worker: Self) -> Self {
         let time_limits = self.time_limit_ms.into_iter().chain(worker.time_limit_ms);
         Self {
             attempts: self.attempts.or(worker.attempts),
             backoff_ms: self.backoff_ms.or(worker.backoff_ms),
             time_limit_ms: time_limits.min(),
-            keep_ms: self.keep_ms.or(worker.keep_ms),
+            keep_ms: None,
         }
-    }
-
-    /// Returns the retention time that a user requested for a finished task. No worker evicts the
-    /// task earlier.
-    pub(crate) fn promised_ms(self) -> Option<u64> {
-        self.keep_ms.filter(|keep_ms| *keep_ms > 0)
-    }
-
-    /// Returns the retention time of a finished task, if the task is stored at all.
-    pub(crate) fn retention_ms(self) -> u64 {
-        self.promised_ms().unwrap_or(KEEP_MS)
     }
 }
 

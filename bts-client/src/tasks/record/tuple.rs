@@ -15,6 +15,7 @@ use bts_core::rank::Rank;
 use bts_core::template::{Pattern, Template};
 use serde::{Deserialize, Serialize};
 
+use super::retention::Retention;
 use super::state::{Priority, TaskState};
 use super::step::{DECLINERS_MAX, EARLIER_ERROR_BYTES, ERROR_BYTES, ERRORS_MAX, REPORT_BYTES};
 use super::task::{
@@ -102,6 +103,8 @@ pub(crate) enum Stage {
     Overrun,
     /// The task's worker may evict the task to free quota.
     Droppable,
+    /// The same, but only once the submitter has acknowledged the task.
+    UntilRead,
 }
 
 /// Why a tuple that looks like a task is invalid.
@@ -156,6 +159,7 @@ impl From<Stage> for Field {
             Stage::Claimable => "claimable",
             Stage::Overrun => "overrun",
             Stage::Droppable => "droppable",
+            Stage::UntilRead => "until read",
         })
     }
 }
@@ -351,14 +355,17 @@ impl Task {
     }
 
     pub(crate) fn stage(&self) -> Stage {
-        let limits = self.terms.limits.on(self.history.limits);
-        let must_stay =
-            self.terms.parent.is_some() || self.owes_notice() || limits.promised_ms().is_some();
         match self.state() {
             TaskState::Waiting => Stage::Claimable,
             TaskState::Running if self.history.cut.is_some() => Stage::Overrun,
-            state if state.is_finished() && !must_stay => Stage::Droppable,
-            _ => Stage::Held,
+            _ if !self.is_finished() || self.terms.parent.is_some() || self.owes_notice() => {
+                Stage::Held
+            }
+            _ => match self.retention() {
+                Retention::Evictable => Stage::Droppable,
+                Retention::UntilRead if self.terms.group.is_none() => Stage::UntilRead,
+                Retention::UntilRead | Retention::Exactly(_) => Stage::Held,
+            },
         }
     }
 
@@ -379,10 +386,12 @@ impl Task {
             ..Attributes::default()
         };
         let Some(timer) = self.timer(now) else {
-            let retention_ms = self.terms.limits.on(self.history.limits).retention_ms();
             let age_ms = now.saturating_sub(self.history.ended.unwrap_or(now));
-            let with_time = expiring_after(retention_ms.saturating_sub(age_ms), now);
-            attributes.expiry = with_parent.or(self.is_finished().then_some(with_time));
+            let with_time = || {
+                let keep_ms = self.is_finished().then(|| self.retention().timer_ms())??;
+                Some(expiring_after(keep_ms.saturating_sub(age_ms), now))
+            };
+            attributes.expiry = with_parent.or_else(with_time);
             return attributes;
         };
         let mut fields = vec![(Position::Stage as u8, Stage::Claimable.into())];

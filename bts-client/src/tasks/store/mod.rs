@@ -7,13 +7,13 @@
 //! | `job_list`, `charges` | the tasks of a job, and the quota accounting for its files |
 //! | `trust`, `validated` | signatures of tasks and results, and the skipping of invalid entries |
 //! | `latch` | the entries that notify dependants of a task's outcome |
-//! | `presence`, `drops` | the worker registry, and eviction counters |
+//! | `presence`, `acknowledgements` | the worker registry, and the lists of read results |
 //! | `polling` | the pause between two polls |
 
+pub(crate) mod acknowledgements;
 pub(crate) mod binding;
 pub(crate) mod bundles;
 pub(crate) mod charges;
-pub(crate) mod drops;
 pub(crate) mod job_list;
 pub(crate) mod latch;
 pub(crate) mod polling;

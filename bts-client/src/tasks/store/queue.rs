@@ -26,7 +26,7 @@ use crate::space::Space;
 use crate::tasks::local::files::Files;
 use crate::tasks::record::tuple::{self, InvalidEntry, Phase, Position, Storage, TASK, VERSION};
 use crate::tasks::record::{
-    Event, PLACES_PER_MS, Parent, Step, Task, TaskState, Terms, check_queue, log, step,
+    Event, PLACES_PER_MS, Parent, Step, Task, TaskState, Terms, UNTIL_READ, check_queue, log, step,
 };
 use crate::tuple::Field;
 
@@ -221,7 +221,10 @@ impl Queue {
     }
 
     /// Returns a new task with a new id.
-    pub(crate) fn new_task(&self, input: Field, terms: Terms) -> Task {
+    pub(crate) fn new_task(&self, input: Field, mut terms: Terms) -> Task {
+        if terms.parent.is_none() {
+            terms.limits.keep_ms.get_or_insert(UNTIL_READ);
+        }
         Task::new(&self.name, Self::new_id(), input, terms, self.next_place())
     }
 

@@ -201,7 +201,7 @@ fn frozen_latches_are_kept() {
 
 #[test]
 fn frozen_tuples_keep_their_names_and_lengths() {
-    use super::{HEARTBEAT, HEARTBEAT_FIELDS, drops, job_list, latch, presence};
+    use super::{HEARTBEAT, HEARTBEAT_FIELDS, job_list, latch, presence};
     use crate::tasks::checked;
     use crate::tasks::record::{log, tuple};
 
@@ -213,7 +213,8 @@ fn frozen_tuples_keep_their_names_and_lengths() {
             (log::LOG, log::FIELDS),
             (latch::LATCH, latch::FIELDS),
             (job_list::JOB_LIST, job_list::FIELDS),
-            (drops::DROPS, drops::FIELDS),
+            // Nothing reads this counter, which expires after a day.
+            ("task drops", 3),
             (presence::WORKER, presence::FIELDS),
             (HEARTBEAT, HEARTBEAT_FIELDS),
             (checked::CHECKED, checked::FIELDS),
@@ -222,4 +223,12 @@ fn frozen_tuples_keep_their_names_and_lengths() {
         .map(|(kind, fields)| format!("{kind} {fields}"))
         .collect();
     assert_eq!(all.join(", "), crate::golden::text("task.tuples"));
+}
+
+#[test]
+fn frozen_acknowledgements_are_read() {
+    use super::acknowledgements::{Listed, READ};
+
+    let (kind, results): (String, Vec<Listed>) = crate::golden::decode("task.read");
+    assert_eq!((kind.as_str(), results[0].place()), (READ, 3));
 }

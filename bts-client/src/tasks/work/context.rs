@@ -16,7 +16,6 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::eviction_reports::EvictionReports;
 use super::parts::PartCache;
 use super::scheduler::{Mode, Settings, WorkerStatus};
 use super::sources::{Source, Sources};
@@ -138,7 +137,6 @@ pub(super) struct Context {
     has_failed: AtomicBool,
     pub(super) sources: Mutex<Sources>,
     pub(super) invalid_removed: AtomicU64,
-    pub(super) eviction_reports: EvictionReports,
     pub(super) parts: PartCache,
     pub(super) workspaces: Workspaces,
     pub(super) contact: Arc<Contact>,
@@ -249,7 +247,6 @@ impl Context {
             runtime: OnceLock::new(),
             has_failed: AtomicBool::new(false),
             invalid_removed: AtomicU64::new(0),
-            eviction_reports: EvictionReports::default(),
             parts: PartCache::default(),
             workspaces: Workspaces::default(),
             contact: Arc::default(),

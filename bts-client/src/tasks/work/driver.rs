@@ -85,11 +85,19 @@ impl DriverHandle {
             Arc::clone(&context.contact),
             ended.clone(),
         );
-        let reporting = context.eviction_reports.clone().run(
+        let (space, shutdown) = (
             context.queue().space.clone(),
-            ended.clone(),
             entries.shared.shutdown.guard(),
         );
+        let is_ended = ended.clone();
+        let expiring = async move {
+            tokio::select! {
+                biased;
+                () = shutdown.requested() => {}
+                () = is_ended.cancelled() => {}
+                never = requests::keep_removing_expired(&space) => never,
+            }
+        };
         let driver = Driver {
             worker: Arc::clone(&context),
             scheduler: Scheduler::new(&context.queue().name, context.settings, host::rng()),
@@ -108,7 +116,7 @@ impl DriverHandle {
         };
         // Spawning fails only in a forked process, which the worker has ruled out.
         let _ = entries.shared.spawn(maintaining);
-        let _ = entries.shared.spawn(reporting);
+        let _ = entries.shared.spawn(expiring);
         let _ = entries
             .shared
             .spawn(driver.run(messages, entries.shared.shutdown.guard()));

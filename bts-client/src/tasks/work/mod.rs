@@ -9,7 +9,6 @@
 //! |---|---|
 //! | `scheduler` | when to claim how many tasks, which slot gets which, and when to stop |
 //! | `parts`, `workspace` | the caches of inputs and files |
-//! | `eviction_reports` | reports the results that the worker evicts |
 //! | `attempt`, `context` | what a claim shares with its slot, and what all claims share |
 //! | `sizes` | finds the tasks that fit into the worker |
 //! | `assignment`, `runner`, `requests` | the loop over the inputs of a task, the trait that runs one input, and the scheduler's reads |
@@ -24,7 +23,6 @@ mod attempt;
 mod claim;
 mod context;
 mod driver;
-mod eviction_reports;
 mod mailbox;
 mod manual;
 mod parts;

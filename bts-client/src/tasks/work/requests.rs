@@ -24,10 +24,12 @@ use crate::entries::TakeOutcome;
 use crate::error::Error;
 use crate::runtime::clock::uptime;
 use crate::runtime::mutex::lock;
+use crate::space::Space;
 use crate::tasks::record::tuple::{self, Phase, Position, Stage, VERSION};
 use crate::tasks::store::presence::WorkerInfo;
 use crate::tasks::store::{
-    CONCURRENT, Queue, Stored, is_temporary, polling, presence, validated, with_retry,
+    CONCURRENT, Queue, Stored, acknowledgements, is_temporary, polling, presence, validated,
+    with_retry,
 };
 use crate::tuple::Field;
 
@@ -35,6 +37,7 @@ use crate::tuple::Field;
 const LIST_EVERY: Duration = Duration::from_secs(1);
 /// The minimum polling interval while the queue has tasks that are too large for the worker.
 const COUNT_EVERY: Duration = Duration::from_millis(400);
+const EXPIRE_EVERY: Duration = Duration::from_secs(3600);
 
 /// Runs a search. Returns the answer, and the reserved versions.
 pub(super) async fn search(
@@ -91,6 +94,26 @@ pub(super) async fn run_quota_request(
             };
             Ok(QuotaResponse::Dropped { has_more })
         }
+        QuotaRequest::DropRead(evictions) => {
+            let mut has_more = false;
+            for eviction in &evictions {
+                match acknowledgements::evict(&queue.space, eviction).await {
+                    Err(error) if is_temporary(&error) => has_more = true,
+                    evicted => has_more |= evicted?,
+                }
+            }
+            Ok(QuotaResponse::Dropped { has_more })
+        }
+    }
+}
+
+/// Removes the results that were read long ago.
+pub(super) async fn keep_removing_expired(space: &Space) -> ! {
+    loop {
+        if let Err(error) = acknowledgements::remove_expired(space).await {
+            tracing::debug!(%error, "cannot remove the results that were read long ago");
+        }
+        sleep(EXPIRE_EVERY).await;
     }
 }
 
@@ -305,9 +328,8 @@ async fn submitters(worker: &Context) -> Result<Vec<PublicKey>, Error> {
     Ok(keys.filter(|key| queue.admits(*key)).collect())
 }
 
-/// Reports and evicts this many results. Returns false if there were fewer.
+/// Evicts this many results. Returns false if there were fewer.
 async fn evict_oldest(worker: &Context, queue: &str, results: u64) -> Result<bool, Error> {
-    worker.eviction_reports.add(queue, results).await;
     let queue = Queue::new(&worker.queue().space, queue);
     let droppable = queue.work([(Position::Stage, Stage::Droppable.into())]);
     let own = droppable.with_origin(Origin::Author(queue.me()));

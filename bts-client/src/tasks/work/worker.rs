@@ -163,8 +163,8 @@ impl<T, R> Worker<T, R> {
 
     /// Sets the approximate maximum number of the queue's finished tasks that the worker's client
     /// key keeps. The default is 100,000. The worker evicts the oldest results beyond this number,
-    /// and when results use more than 3/8 of its free quota. Results with an explicit
-    /// [retention time](crate::tasks::Tasks::keep_results) are never evicted.
+    /// and when results fill about half of its quota. It evicts only results that were read or are
+    /// empty, and none of a job or with a [retention time](crate::tasks::Tasks::keep_results).
     #[must_use]
     pub fn results_max(mut self, results: u64) -> Self {
         self.settings_mut().results_max = results;

@@ -75,9 +75,35 @@ async fn results_end_by_time_or_number_and_the_oldest_go_first() {
         pushed.push(tasks.push(number).await.expect("a task"));
         worker().run(async |input, _| input).await.expect("it ends");
     }
-    until(async || total(&tasks).await == 5).await;
-    assert_matches!(pushed[0].wait().await, Err(Error::TaskGone { .. }));
+    assert_eq!(total(&tasks).await, 12, "no unread result is evicted");
+    for task in &pushed[1..] {
+        task.wait().await.expect("a result");
+    }
+    // Each further result evicts those that were read.
+    until(async || {
+        let task = tasks.push(0).await.expect("a task");
+        worker().run(async |input, _| input).await.expect("it ends");
+        task.remove().await.expect("it is removed");
+        total(&tasks).await < 6
+    })
+    .await;
+    assert_matches!(pushed[1].wait().await, Err(Error::TaskGone { .. }));
+    assert_eq!(pushed[0].wait().await.expect("a result"), 0);
     assert_eq!(pushed[11].wait().await.expect("a result"), 11);
+}
+
+#[tokio::test]
+async fn empty_results_count_as_read() {
+    let tasks = queue::<u64, Option<u64>>("empty").await;
+    let full = tasks.push(1).await.expect("a task");
+    for _ in 0..6 {
+        tasks.push(0).await.expect("a task");
+        let worker = tasks.worker().slots(1).results_max(2).until_empty();
+        let some = async |input, _| (input > 0).then_some(input);
+        worker.run(some).await.expect("it ends");
+    }
+    until(async || total(&tasks).await == 3).await;
+    assert_eq!(full.wait().await.expect("a result"), Some(1));
 }
 
 #[tokio::test]

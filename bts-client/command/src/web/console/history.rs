@@ -35,7 +35,7 @@ pub(super) struct Sample {
     /// Includes blocked and scheduled tasks.
     waiting: u64,
     running: u64,
-    /// Includes failed and cancelled tasks, and dropped results.
+    /// Includes failed and cancelled tasks.
     finished: u64,
 }
 
@@ -105,7 +105,7 @@ impl Sample {
             at: unix_seconds(SystemTime::now()),
             waiting: unfinished - running,
             running,
-            finished: (queue.total() - unfinished).saturating_add(queue.dropped),
+            finished: queue.total() - unfinished,
         }
     }
 

@@ -739,10 +739,9 @@ components:
         failed: {"type":"integer","minimum":0}
         cancelled: {"type":"integer","minimum":0}
         workers: {"type":"integer","minimum":0}
-        dropped: {"type":"integer","description":"About how many results workers recently evicted to free quota.","minimum":0}
         jobs: {"type":"array","items":{"$ref":"#/components/schemas/Job"}}
         hint: {"type":["string","null"],"description":"Names a similar queue, if this name may be mistyped."}
-      required: ["name","blocked","scheduled","waiting","running","done","failed","cancelled","workers","dropped","jobs","hint"]
+      required: ["name","blocked","scheduled","waiting","running","done","failed","cancelled","workers","jobs","hint"]
       description: "The numbers of the queue."
     Out:
       type: "object"
@@ -785,7 +784,7 @@ components:
         attempts: {"type":["integer","null"],"description":"Number of attempts, including the first [default: 3]","minimum":1}
         backoff: {"title":"Seconds","type":["number","null"],"minimum":0.0,"maximum":1000000000.0,"description":"Delay after the first failed attempt. It doubles after each further failure [default: 3]"}
         time_limit: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0,"description":"Time after which an attempt is stopped, and counts as failed [default: none]"}
-        keep_results: {"title":"Seconds","type":["number","null"],"minimum":0.0,"maximum":1000000000.0,"description":"Retention time of finished tasks, which are then not evicted to free quota. With 0, only failed tasks are kept [default: a day, or until a worker needs the quota]"}
+        keep_results: {"title":"Seconds","type":["number","null"],"minimum":0.0,"maximum":1000000000.0,"description":"Retention time of finished tasks, whether or not they are read. With 0, only failures are kept [default: until the submitter has read them, and then for a day]"}
         cores: {"type":["integer","null"],"description":"Number of worker slots that each task occupies [default: 1]","minimum":1}
         memory: {"type":["integer","null"],"description":"Bytes that each task requires. Workers do not enforce this","minimum":0}
         workers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow only these clients and this client to run, cancel or remove the tasks. Every reader verifies their signatures. Each client is a name, a public key or, in the shell, a certificate file [default: all clients]"}
@@ -813,9 +812,8 @@ components:
         failed: {"type":"integer","minimum":0}
         cancelled: {"type":"integer","minimum":0}
         workers: {"type":"integer","minimum":0}
-        dropped: {"type":"integer","description":"About how many results workers recently evicted to free quota.","minimum":0}
         jobs: {"type":"array","items":{"$ref":"#/components/schemas/Job"}}
-      required: ["name","blocked","scheduled","waiting","running","done","failed","cancelled","workers","dropped","jobs"]
+      required: ["name","blocked","scheduled","waiting","running","done","failed","cancelled","workers","jobs"]
       description: "The numbers of workers, and of tasks in each state."
     Queues:
       type: "object"

@@ -8,6 +8,7 @@ use bts_core::ids::PublicKey;
 use super::usage::{Admitted, Usage};
 use crate::error::Error;
 use crate::tasks::record::Resources;
+use crate::tasks::store::acknowledgements::Eviction;
 use crate::work::Worked;
 
 /// The time since the start of the worker.
@@ -140,8 +141,10 @@ pub(crate) enum QuotaRequest {
     Count,
     /// Counts the quota usage, and finds the submitters that have claimable tasks.
     Scan,
-    /// Evicts the oldest results of a queue that have no explicit retention time.
+    /// Evicts the oldest results of a queue that need no acknowledgement.
     Drop { queue: String, results: u64 },
+    /// Evicts the oldest acknowledged results.
+    DropRead(Vec<Eviction>),
 }
 
 #[derive(Clone, Debug)]
@@ -255,6 +258,7 @@ impl fmt::Display for Effect {
             Self::QuotaRequest(QuotaRequest::Drop { queue, results }) => {
                 return write!(f, "evicts {results} results of the queue {queue:?}");
             }
+            Self::QuotaRequest(QuotaRequest::DropRead(_)) => "evicts results that were read",
             Self::Probe(_) => "checks whether it is still needed",
             Self::Claim { .. } => "claims a task",
             Self::Prepare(_) => "prepares a task",

@@ -1,5 +1,5 @@
 //! Quota accounting and eviction. After adding some tasks, the worker recounts its usage. If there
-//! are too many results, it evicts the oldest results that have no explicit retention time.
+//! are too many results, it evicts the oldest results that were read or are empty.
 //! `usage.rs` decides which submitters have free quota.
 
 use std::time::Duration;
@@ -46,8 +46,12 @@ pub(super) struct QuotaTracker {
 /// One round of eviction, in which counts and evictions alternate.
 #[derive(Debug, Default)]
 struct CleanupRound {
-    /// The claims that wait for this round. A round without claims evicts nothing.
+    /// The claims that wait for this round.
     claims: Vec<ClaimId>,
+    /// Whether a search waits for free quota. Without claims or such a search, a round evicts nothing.
+    is_scan: bool,
+    /// Whether the round has evicted acknowledged results, which it does only once.
+    has_dropped_read: bool,
     small_drops: u32,
     is_last_drop: bool,
 }
@@ -138,11 +142,13 @@ impl QuotaTracker {
         if self.round.is_some() || (self.due.is_empty() && !self.is_awaited) {
             return None;
         }
+        let is_scan = self.is_awaited && self.is_known();
         self.round = Some(CleanupRound {
             claims: std::mem::take(&mut self.due),
+            is_scan,
             ..CleanupRound::default()
         });
-        Some(if self.is_awaited && self.is_known() {
+        Some(if is_scan {
             QuotaRequest::Scan
         } else {
             QuotaRequest::Count
@@ -162,7 +168,8 @@ impl QuotaTracker {
             }
             QuotaResponse::Dropped { has_more } => {
                 let goes_on = self.round.as_ref().is_some_and(|round| !round.is_last_drop);
-                (has_more && goes_on).then_some(QuotaRequest::Count)
+                let next = (has_more && goes_on).then_some(QuotaRequest::Count);
+                next.or_else(|| self.drop_read())
             }
         };
         request.map_or_else(|| self.end_round(), Next::Ask)
@@ -178,11 +185,11 @@ impl QuotaTracker {
     fn on_usage(&mut self, usage: Usage) -> Option<QuotaRequest> {
         let small = EXCESS_DIVISOR.max(self.added_max() / EXCESS_DIVISOR);
         let usage = self.usage.insert(usage);
-        let round = self
-            .round
-            .as_mut()
-            .filter(|round| !round.claims.is_empty())?;
-        let (queue, excess) = usage.excess(&self.queue, self.results_max)?;
+        let round = self.round.as_mut()?;
+        let excess = usage.excess(&self.queue, self.results_max);
+        let Some((queue, excess)) = excess.filter(|_| !round.claims.is_empty()) else {
+            return self.drop_read();
+        };
         round.small_drops += u32::from(excess < small);
         // A count may not show the latest takes yet, so another eviction would remove too many of
         // this queue's results.
@@ -196,6 +203,19 @@ impl QuotaTracker {
             queue: queue.into(),
             results: excess.div_ceil(EXCESS_DIVISOR).min(ADDED_MAX),
         })
+    }
+
+    /// Returns the request to evict acknowledged results. The count does not show which results
+    /// are acknowledged, because only their submitters say so.
+    fn drop_read(&mut self) -> Option<QuotaRequest> {
+        let round = self.round.as_mut()?;
+        let is_due = round.is_scan || !round.claims.is_empty();
+        if !is_due || std::mem::replace(&mut round.has_dropped_read, true) {
+            return None;
+        }
+        let usage = self.usage.as_ref()?;
+        let evictions = usage.excess_of_read(&self.queue, self.results_max, 2 * ADDED_MAX);
+        (!evictions.is_empty()).then_some(QuotaRequest::DropRead(evictions))
     }
 
     fn end_round(&mut self) -> Next {

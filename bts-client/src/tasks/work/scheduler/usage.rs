@@ -3,8 +3,9 @@
 //! Kept results and unfinished tasks cannot be evicted, so each submitter's share for them is
 //! limited to three times the free quota. One submitter can thus use about two thirds of the quota,
 //! and some quota is always left for the next submitter. This is the dynamic threshold of Choudhury
-//! and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998. Evictable
-//! results may use a fraction of the free quota.
+//! and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998. Empty
+//! results may use a fraction of the free quota. Acknowledged results count as kept, but the worker
+//! evicts them once a share exceeds the free quota.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +13,7 @@ use bts_core::client::Counts;
 use bts_core::ids::PublicKey;
 
 use crate::tasks::record::tuple::{Phase, Position, Stage};
+use crate::tasks::store::acknowledgements::Eviction;
 use crate::tuple::Field;
 
 /// The fields by which the count of a client key's tasks is grouped.
@@ -34,6 +36,8 @@ pub(crate) struct Usage {
     pub(crate) quota: u64,
     submitters: BTreeMap<PublicKey, Share>,
     droppable: BTreeMap<String, ResultTotals>,
+    /// The kept results that an acknowledgement can release, by submitter and queue.
+    until_read: BTreeMap<(PublicKey, String), ResultTotals>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -80,8 +84,7 @@ impl Usage {
                 let bytes = size.saturating_mul(*number).min(1 << 50);
                 if *stage == Stage::Droppable.into() {
                     let results = usage.droppable.entry(queue.clone()).or_default();
-                    results.number = results.number.saturating_add(*number);
-                    results.bytes = results.bytes.saturating_add(bytes);
+                    results.add(*number, bytes);
                 } else if *phase == Phase::Open.into() {
                     let share = usage.submitters.entry(submitter).or_default();
                     share.unfinished = share.unfinished.saturating_add(bytes);
@@ -89,6 +92,10 @@ impl Usage {
                     let share = usage.submitters.entry(submitter).or_default();
                     share.kept = share.kept.saturating_add(bytes);
                     share.largest = share.largest.max(size);
+                    if *stage == Stage::UntilRead.into() {
+                        let results = usage.until_read.entry((submitter, queue.clone()));
+                        results.or_default().add(*number, bytes);
+                    }
                 }
             }
         }
@@ -151,10 +158,45 @@ impl Usage {
         largest.filter(|excess| excess.1 > 0)
     }
 
+    /// Returns how many acknowledged results to evict, at most `limit` of each kind: those that make
+    /// a share exceed the free quota, or the worker's queue exceed `results_max`.
+    pub(crate) fn excess_of_read(&self, own: &str, results_max: u64, limit: u64) -> Vec<Eviction> {
+        let in_own_queue = self.until_read.iter().filter(|(key, _)| key.1 == own);
+        let own_number = in_own_queue
+            .map(|(_, results)| results)
+            .chain(self.droppable.get(own));
+        let own_number = own_number
+            .map(|results| results.number)
+            .fold(0, u64::saturating_add);
+        let eviction = |((submitter, queue), results): (&(PublicKey, String), &ResultTotals)| {
+            let share = self.submitters[submitter];
+            // Each evicted byte also adds to the free quota.
+            let bytes_over = share.total().saturating_sub(self.free()) / 2;
+            let mut over = bytes_over.div_ceil((results.bytes / results.number.max(1)).max(1));
+            if queue == own {
+                over = over.max(own_number.saturating_sub(results_max));
+            }
+            Eviction {
+                submitter: *submitter,
+                queue: queue.clone(),
+                results: over.min(results.number).min(limit),
+            }
+        };
+        let all = self.until_read.iter().map(eviction);
+        all.filter(|eviction| eviction.results > 0).collect()
+    }
+
     fn free(&self) -> u64 {
         let shares = self.submitters.values().map(Share::total);
         let usable = self.quota - self.quota / MARGIN_DIVISOR;
         usable.saturating_sub(shares.fold(0, u64::saturating_add))
+    }
+}
+
+impl ResultTotals {
+    fn add(&mut self, number: u64, bytes: u64) {
+        self.number = self.number.saturating_add(number);
+        self.bytes = self.bytes.saturating_add(bytes);
     }
 }
 
