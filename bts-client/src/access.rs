@@ -11,8 +11,9 @@ use bts_core::tuple::Tuple;
 
 use crate::runtime::clock::since_1970;
 
-/// Access control lists: the clients that may read and take a tuple. `None` allows all clients.
-/// Clients also need the rights for the space.
+/// Access control lists: the clients that may read and take a tuple. `None` allows all clients,
+/// but a replacement then [inherits](crate::Space::with_access) the list. Clients also need the
+/// rights for the space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Access {
     /// The clients that may read the tuple. A [`Key`](crate::keys::Key) cannot have this list.
@@ -24,7 +25,20 @@ pub struct Access {
 
 impl Access {
     pub(crate) fn of(found: &FoundVersion) -> Self {
-        let attributes = found.attributes.as_ref();
+        Self::in_attributes(found.attributes.as_ref())
+    }
+
+    /// Returns the lists that a replacement of this content inherits. The take list of a lease only
+    /// identifies its holder.
+    pub(crate) fn heritable(signer: PublicKey, attributes: Option<&content::Attributes>) -> Self {
+        let mut access = Self::in_attributes(attributes);
+        if content::Attributes::leased_at_ms(signer, attributes).is_some() {
+            access.take = None;
+        }
+        access
+    }
+
+    fn in_attributes(attributes: Option<&content::Attributes>) -> Self {
         Self {
             read: attributes.and_then(|attributes| attributes.read.clone()),
             take: attributes.and_then(|attributes| attributes.take.clone()),
@@ -48,23 +62,48 @@ impl Access {
         keys.sum::<usize>() as u64 * key_bytes
     }
 
-    /// Returns whether both have the same clients, in any order.
-    pub(crate) fn is_equivalent(&self, other: &Self) -> bool {
+    /// Returns whether a stored task with these lists can stand for a new task with the lists `new`.
+    /// A read list that only repeats the workers need not have been stored.
+    pub(crate) fn serves_for(&self, new: &Self) -> bool {
         let set =
             |list: &Option<Vec<PublicKey>>| list.clone().map(std::collections::BTreeSet::from_iter);
-        set(&self.read) == set(&other.read) && set(&self.take) == set(&other.take)
+        let is_implied = self.read.is_none() && set(&new.read) == set(&new.take);
+        (is_implied || set(&self.read) == set(&new.read)) && set(&self.take) == set(&new.take)
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct WriteOptions {
     pub(crate) access: Access,
+    pub(crate) unlisted: Unlisted,
     pub(crate) ttl: Option<Duration>,
     /// The version of an entry whose removal starts the TTL.
     pub(crate) parent: Option<VersionId>,
 }
 
+/// Whether the program has chosen to have no list, instead of leaving the list unset.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Unlisted {
+    pub(crate) read: bool,
+    pub(crate) take: bool,
+}
+
 impl WriteOptions {
+    /// Returns the options for the replacement of a version: each unset list is inherited.
+    pub(crate) fn replacing(&self, old: &FoundVersion) -> Self {
+        self.inheriting(Access::heritable(old.signer, old.attributes.as_ref()))
+    }
+
+    pub(crate) fn inheriting(&self, Access { read, take }: Access) -> Self {
+        let mut options = self.clone();
+        let Self {
+            access, unlisted, ..
+        } = &mut options;
+        access.read = access.read.take().or(read.filter(|_| !unlisted.read));
+        access.take = access.take.take().or(take.filter(|_| !unlisted.take));
+        options
+    }
+
     /// Returns the content for a tuple that is written now.
     pub(crate) fn apply(&self, tuple: Tuple) -> NewTuple {
         let expiry = self.ttl.map(|ttl| Expiry {

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bts_client::tasks::{Check, Priority, Push, Tasks, Worker};
-use bts_client::{Error, Field, Lease, PublicKey};
+use bts_client::{Access, Error, Field, Lease, Mode, PublicKey, Space};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, value_parser};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
@@ -52,6 +52,19 @@ pub struct Needs {
     pub memory: Option<u64>,
 }
 
+#[derive(Debug, Default, Args, Deserialize, JsonSchema)]
+pub struct Lists {
+    /// Allow only these clients and this client to read what is written, or `all`. Each client is a
+    /// name, a public key or, in the shell, a certificate file. A key has no such list [default: the
+    /// list of what is replaced, or else all]
+    #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
+    pub readers: Option<Vec<String>>,
+    /// Allow only these clients and this client to take or replace what is written, or `all`
+    /// [default: the list of what is replaced, or else all]
+    #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
+    pub takers: Option<Vec<String>>,
+}
+
 #[derive(Debug, Args, Deserialize, JsonSchema)]
 pub struct Signers {
     /// Allow only these clients and this client to run, cancel or remove the tasks. Every reader
@@ -64,6 +77,10 @@ pub struct Signers {
         conflicts_with = "attesters"
     )]
     pub workers: Option<Vec<String>>,
+    /// Allow these clients, or `all`, to read the tasks, besides this client and the named workers or
+    /// attesters [default: all if the tasks name none of these, and otherwise nobody else]
+    #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
+    pub readers: Option<Vec<String>>,
     /// Run each task on each of these clients, and compare the results. Each attester is a name, a
     /// public key or, in the shell, a certificate file
     #[arg(long, value_name = "ATTESTERS", value_delimiter = ',')]
@@ -174,6 +191,34 @@ impl Needs {
     }
 }
 
+impl Lists {
+    /// `keys_of` resolves the names of clients.
+    pub fn apply<M: Mode, E>(
+        &self,
+        space: &Space<M>,
+        keys_of: impl Fn(&[String]) -> Result<Vec<PublicKey>, E>,
+    ) -> Result<Space<M>, E> {
+        let Self { readers, takers } = self;
+        let [read, take] = [readers, takers].map(|names| {
+            let listed = names.as_deref().filter(|names| !is_all(names));
+            listed.map(&keys_of).transpose()
+        });
+        let (read, take) = (read?, take?);
+        let mut space = space.with_access(Access { read, take });
+        if readers.as_deref().is_some_and(is_all) {
+            space = space.allow_any_reader();
+        }
+        if takers.as_deref().is_some_and(is_all) {
+            space = space.allow_any_taker();
+        }
+        Ok(space)
+    }
+}
+
+fn is_all(names: &[String]) -> bool {
+    names == ["all"]
+}
+
 impl Signers {
     /// `keys_of` resolves the names of clients.
     pub fn apply<E: From<Error>>(
@@ -183,12 +228,18 @@ impl Signers {
     ) -> Result<Queue, E> {
         let Self {
             workers,
+            readers,
             attesters,
             agree,
             deadline,
         } = self;
         if let Some(workers) = workers {
             queue = queue.with_workers(keys_of(workers)?);
+        }
+        match readers {
+            Some(all) if is_all(all) => queue = queue.allow_any_reader(),
+            Some(readers) => queue = queue.with_readers(keys_of(readers)?),
+            None => {}
         }
         if attesters.is_none() && agree.is_none() && deadline.is_none() {
             return Ok(queue);

@@ -71,8 +71,8 @@ class Client:
         *,
         timeout: float | None = None,
         ttl: float | None = None,
-        readers: Sequence[str] | None = None,
-        takers: Sequence[str] | None = None,
+        readers: Sequence[str] | Literal["all"] | None = None,
+        takers: Sequence[str] | Literal["all"] | None = None,
         size_limit: int | None = None,
     ) -> Space:
         """Return the space with this name. You need not create it.
@@ -83,13 +83,15 @@ class Client:
         ttl: the time to live, in seconds, of the tuples and key values that this handle writes. `Key.once`, logs, barriers and
             leases ignore it. By default, nothing expires.
         readers, takers: the only clients that may read or take the tuples that this handle writes, as names or public keys.
-            This client is always included, unless `takers` is empty, which makes tuples permanent.
+            This client is always included, unless `takers` is empty, which makes tuples permanent. By default, a swap, a commit and
+            a write of a key keep the lists of what they replace. ``"all"`` drops them.
         size_limit: the maximum size in bytes of a tuple, task or result that this handle reads. The default is 1 GiB.
 
         Raises:
             ValueError: `name` is invalid, a time is out of range, or a name in `readers` or `takers` is not in the cluster file.
             ClosedError: the client has not connected yet.
         """
+        readers, takers = (["all"] if names == "all" else names for names in (readers, takers))
         return Space(self._connected().space(name, timeout, ttl, readers, takers, size_limit))
 
     def spaces(self) -> list[SpaceInfo]:
@@ -443,6 +445,7 @@ class Space:
         cores: int | None = None,
         memory: int | None = None,
         workers: Iterable[str] | Literal["any"] | None = None,
+        readers: Iterable[str] | Literal["all"] | None = None,
         trust: Iterable[str] | None = None,
         attesters: Iterable[str] | None = None,
         agree: int | None = None,
@@ -469,6 +472,8 @@ class Space:
         memory: the bytes of memory that each task requires. Workers use this for scheduling, but do not enforce it. The default is 0.
         workers: the only clients besides this one that may run, cancel or remove new tasks. Every reader verifies their signatures.
             The default, and ``"any"``, is all clients of the space.
+        readers: the clients that may read new tasks, besides this one and the `workers` or `attesters`, or ``"all"``. By default,
+            a task that names its workers or attesters is private to them.
         trust: the only submitters besides this client whose tasks `Queue.work` runs. `Queue.results` lists their tasks too.
             This list does not protect results, so a push then also needs `workers` or `attesters`.
         attesters: push checked tasks: each of these clients runs each task, and signs its result. Only this client can read the results.
@@ -497,6 +502,7 @@ class Space:
         at_least(0, memory=memory)
         at_least(0.001, time_limit=time_limit, deadline=deadline)
         lists = {"workers": None if workers == "any" else workers, "trust": trust, "attesters": attesters}
+        lists["readers"] = ["all"] if readers == "all" else readers
         native = self._native.queue(
             name,
             attempts=attempts,
@@ -914,13 +920,15 @@ class Queue:
         """
         return cast(int, wait(self._native.retry_failed()))
 
-    def clear(self) -> int:
-        """Remove all tasks and results that this client may take, and return their number. Workers stop the running tasks.
+    def clear(self, *, all: bool = False) -> int:
+        """Remove the tasks and results of this client, and return their number. Workers stop the running tasks.
+
+        all: also remove the tasks and the unread results of other clients.
 
         Raises:
             bts.Error: as for any write. Some of the tasks may be removed. It is safe to retry.
         """
-        return cast(int, wait(self._native.clear()))
+        return cast(int, wait(self._native.clear(all)))
 
     def work(
         self,

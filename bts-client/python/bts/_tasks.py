@@ -49,6 +49,7 @@ class Tasks:
         cores: int | None = None,
         memory: int | None = None,
         workers: Iterable[str] | Literal["any"] | None = None,
+        readers: Iterable[str] | Literal["all"] | None = None,
         trust: Iterable[str] | None = None,
         attesters: Iterable[str] | None = None,
         agree: int | None = None,
@@ -58,6 +59,7 @@ class Tasks:
         self.name, self.space = name, space
         self._settings: dict[str, Any] = {"attempts": attempts, "backoff": backoff, "time_limit": time_limit, "keep_results": keep_results}
         self._settings["workers"] = workers if workers is None or workers == "any" else items(workers, is_ordered=False)
+        self._settings["readers"] = readers if readers is None or readers == "all" else items(readers, is_ordered=False)
         self._settings["trust"] = None if trust is None else items(trust, is_ordered=False)
         self._settings |= _check(attesters, agree, deadline) | _given(command=command, cores=cores, memory=memory)
         self._options: dict[str, Any] = {}

@@ -39,6 +39,7 @@ impl<'py> Keywords<'_, 'py> {
     pub(crate) fn signers(&self) -> PyResult<Signers> {
         Ok(Signers {
             workers: self.get("workers")?,
+            readers: self.get("readers")?,
             attesters: self.get("attesters")?,
             agree: self.get("agree")?,
             deadline: self.seconds("deadline", options::Seconds)?,

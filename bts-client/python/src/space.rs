@@ -7,10 +7,11 @@ use bts_client::Streamed;
 use bts_client::seal::Protection;
 use bts_client::views;
 use bts_client::{
-    Access, ClaimInfo, ClaimState, Config, Event, Query, Sealed, SpaceInfo, WatchOptions,
+    ClaimInfo, ClaimState, Config, Event, Query, Sealed, SpaceInfo, WatchOptions,
 };
 use futures_util::TryStreamExt;
 use futures_util::stream;
+use bts_command::options::Lists;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
@@ -97,12 +98,7 @@ impl Client {
         if let Some(bytes) = size_limit {
             plain = plain.with_size_limit(bytes);
         }
-        let [read, take] =
-            [readers, takers].map(|clients| clients.map(|names| self.keys_of(&names)).transpose());
-        let plain = plain.with_access(Access {
-            read: read?,
-            take: take?,
-        });
+        let plain = Lists { readers, takers }.apply(&plain, |names| self.keys_of(names))?;
         Ok(Space {
             client: self.clone(),
             plain,

@@ -212,8 +212,12 @@ impl Queue {
         call!(self, |queue| queue.tasks.retry_failed().await?)
     }
 
-    fn clear(&self) -> Call {
-        call!(self, |queue| queue.tasks.clear().await?)
+    fn clear(&self, all: bool) -> Call {
+        call!(self, |queue| if all {
+            queue.tasks.clear_all().await?
+        } else {
+            queue.tasks.clear().await?
+        })
     }
 
     fn task(&self, id: String) -> Handle {

@@ -64,7 +64,7 @@ def test_tree_is_counted_in_a_sealed_space(config, name):
 
     async def main():
         async with bts.aio.connect(config) as client:
-            plain = client.space(name)
+            plain = client.space(f"{name}.sealed")
             space = plain.sealed(await plain.create_sealing_key(["matchable"]))
             await space.out("node", 3)
             workers = [asyncio.create_task(work(space)) for _ in range(3)]

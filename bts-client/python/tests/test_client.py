@@ -4,6 +4,7 @@ import asyncio
 import concurrent.futures
 import multiprocessing
 import signal
+import subprocess
 import sys
 import sysconfig
 from pathlib import Path
@@ -95,12 +96,19 @@ def test_access_lists_expiry_and_sealing(client, config, name):
         client.space(name, ttl=0.1).out("brief")
         eventually(lambda: client.space(name).rdp("brief") is None)
 
+        client.space(name, readers="all").swap(("private",), lambda _: ("public",))
+        assert other.space(name).rdp("public")
+
+        with pytest.raises(bts.RefusedError, match="is not sealed"):
+            client.space(name).create_sealing_key([])
+        name += ".sealed"
         plain = client.space(name)
         key = plain.create_sealing_key(["open", "matchable"])
         plain.sealed(key).out("pay", "bob", 100)
-        assert plain.is_sealed() and plain.rdp("pay", "bob", 100) is None
-        with pytest.raises(bts.RefusedError, match="is sealed"):
-            plain.out("pay", "bob", 100)
+        assert plain.is_sealed()
+        for call in plain.out, other.space(name).out, other.space(name).rdp:
+            with pytest.raises(bts.RefusedError, match="is sealed"):
+                call("pay", "bob", 100)
         with pytest.raises(bts.RefusedError, match="ask a member"):
             other.space(name).load_sealing_key("alice")
         key.replace(add=[other.name])
@@ -174,7 +182,9 @@ def test_multiprocessing(method, space, name):
     assert space.take("child")
 
 
-def test_forked_children_draw_different_nonces(config, space, name):
+def test_forked_children_draw_different_nonces(config, client, name):
+    name += ".sealed"
+    space = client.space(name)
     key = space.create_sealing_key(["open", "secret"])
     space.sealed(key).out("parent", "secret")
 
@@ -187,8 +197,8 @@ def test_forked_children_draw_different_nonces(config, space, name):
         process = multiprocessing.get_context("fork").Process(target=child)
         process.start()
         process.join()
-    with bts.connect(Path(config).with_name("producer.toml")) as stranger:
-        assert len({it[-1] for it in stranger.space(name).rd_all("child", ..., bytes)}) == 2
+    dump = ["bts", "--config", config, "--space", name, "--raw", "dump", '("child", _, _)']
+    assert len(set(subprocess.check_output(dump).splitlines())) == 2
 
 
 def test_client_of_the_parent_is_refused_after_a_fork(space):

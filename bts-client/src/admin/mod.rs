@@ -87,10 +87,10 @@ impl Change {
         self
     }
 
-    /// Deletes the tuples that a client has created and the keys that it wrote last, even permanent
-    /// data.
+    /// Deletes the tuples and keys that a client wrote last, even permanent data, and the tasks that
+    /// it has pushed.
     pub fn drop_data_of(mut self, client: PublicKey) -> Self {
-        self.0.drops.push(Selection::Client(client));
+        self.0.drops.push(Selection::Author(client));
         self
     }
 }

@@ -47,6 +47,8 @@ pub(crate) const UNDO_TIMEOUT: Duration = Duration::from_secs(2);
 /// the tuple by this prefix.
 pub(crate) const ENVELOPE_PREFIX: &[u8] = b"bts-sealed:";
 
+const SEALED_SUFFIX: &str = ".sealed";
+
 /// Number of changed entries that a listing reads concurrently.
 const READS_AT_ONCE: usize = 64;
 
@@ -130,9 +132,9 @@ impl Entries {
         seal_marker_of(&self.shared.public_key())
     }
 
-    /// Returns whether the policy or this client key says that the space is sealed.
+    /// Returns whether its name, the policy or this client key says that the space is sealed.
     pub(crate) async fn is_sealed(&self) -> Result<bool, Error> {
-        if self.policy_seals()? {
+        if self.is_sealed_for_all()? {
             return Ok(true);
         }
         self.has_seal_marker().await
@@ -147,15 +149,18 @@ impl Entries {
         }
     }
 
-    pub(crate) fn policy_seals(&self) -> Result<bool, Error> {
+    /// No mark that a client writes could seal a space for others: any stranger could then block
+    /// their writes.
+    pub(crate) fn is_sealed_for_all(&self) -> Result<bool, Error> {
         self.shared.check_process()?;
-        Ok(self
-            .shared
-            .cluster()
-            .configuration()
-            .policy()
-            .of(&self.name)
-            .sealed)
+        Ok(self.name.base().ends_with(SEALED_SUFFIX)
+            || self
+                .shared
+                .cluster()
+                .configuration()
+                .policy()
+                .of(&self.name)
+                .sealed)
     }
 
     /// Fails if the handle would write plaintext to a sealed space. Only the first check of an
@@ -165,7 +170,7 @@ impl Entries {
             return Ok(());
         }
         let (known, space) = (&self.shared.sealed, self.name.keys());
-        let is_sealed = self.policy_seals()?
+        let is_sealed = self.is_sealed_for_all()?
             || match known.get(&space) {
                 Some(is_sealed) => is_sealed,
                 None => Box::pin(self.look_up_sealed(space)).await?,
@@ -177,6 +182,19 @@ impl Entries {
         } else {
             Ok(())
         }
+    }
+
+    /// Fails if a search with this handle would overlook the tuples of a space that is known to be
+    /// sealed.
+    pub(crate) fn check_plain_search(&self) -> Result<(), Error> {
+        if self.is_plain
+            && (self.is_sealed_for_all()?
+                || self.shared.sealed.get(&self.name.keys()) == Some(true))
+        {
+            let space = self.name.base().into();
+            return Err(Error::Sealed { space });
+        }
+        Ok(())
     }
 
     /// Reads whether the space of these keys is sealed. Concurrent calls share one read.

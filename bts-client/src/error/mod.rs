@@ -172,10 +172,10 @@ pub enum Error {
         path: PathBuf,
         reason: String,
     },
-    /// The space [is sealed](crate::Space::is_sealed), and the operation would have written
-    /// plaintext. The operation had no effect.
+    /// The space [is sealed](crate::Space::is_sealed), and the operation would have written or
+    /// searched for plaintext. The operation had no effect.
     #[error(
-        "the space {space} is sealed: write tuples with its sealing key, and keep tasks, keys and logs in another space"
+        "the space {space} is sealed: read and write tuples with its sealing key, and keep tasks, keys and logs in another space"
     )]
     Sealed { space: String },
     /// A sealing key cannot be created or used.
@@ -562,6 +562,11 @@ pub enum SealingKeyError {
         "the client {founder} did not create a sealing key for the space {space}: check the founder and the space"
     )]
     NotCreated { space: String, founder: PublicKey },
+    /// Members could write plaintext to the space by mistake.
+    #[error(
+        "the space {space} is not sealed: use a name that ends in `.sealed`, or let the operators set `sealed = true` in its policy"
+    )]
+    NotSealed { space: String },
     /// This client has already created a sealing key.
     #[error(
         "this client already created a sealing key for the space {space}: use it, or change its members"

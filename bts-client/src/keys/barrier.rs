@@ -77,7 +77,7 @@ impl Barrier {
                 .map_or(Ok(0), |field| self.keys.decode(field))?;
             let is_open = self.rounds_of(arrivals) <= round;
             Ok((
-                is_open.then(|| key.content(arrivals.saturating_sub(1).into())),
+                is_open.then(|| key.content(current, arrivals.saturating_sub(1).into())),
                 is_open,
             ))
         })

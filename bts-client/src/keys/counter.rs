@@ -78,7 +78,9 @@ impl Counter {
             queue.writes.retain(Write::begin_attempt);
             let counts = self.sums(count, queue.writes.iter().map(|write| write.value));
             if let Some(&sum) = counts.iter().flatten().next_back()
-                && !keys.write(&current, self.0.content(sum.into())).await?
+                && !keys
+                    .write(&current, self.0.content(&current, sum.into()))
+                    .await?
             {
                 queue.writes.iter().for_each(Write::discount_attempt);
                 keys.on_lost();

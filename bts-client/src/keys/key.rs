@@ -16,6 +16,7 @@ use serde::de::DeserializeOwned;
 
 use super::group::KeyGroup;
 use super::wait_queue::Place;
+use crate::access::Access;
 use crate::entries::Entries;
 use crate::entries::lease::Lease;
 use crate::entries::watch::{Observed, Watch};
@@ -115,8 +116,13 @@ impl Key {
     /// The call may still take effect after the future is dropped, but at most once.
     pub async fn set(&self, value: impl Serialize) -> Result<u64, Error> {
         let value = self.0.encode(&value)?;
-        self.update(|current| Ok((Some(self.content(value.clone())), current.id.version() + 1)))
-            .await
+        self.update(|current| {
+            Ok((
+                Some(self.content(current, value.clone())),
+                current.id.version() + 1,
+            ))
+        })
+        .await
     }
 
     /// Compare-and-set: sets the value only if the key has this version. Returns the new version if
@@ -149,7 +155,7 @@ impl Key {
                 }
                 if self
                     .0
-                    .replace(&current, self.content(value.clone()))
+                    .replace(&current, self.content(&current, value.clone()))
                     .await?
                 {
                     return Ok(Some(current.id.version() + 1));
@@ -212,7 +218,7 @@ impl Key {
         let first = self.update(|current| {
             Ok(match current.value() {
                 Some(first) => (None, first.clone()),
-                None => (Some(self.content(own.clone())), own.clone()),
+                None => (Some(self.content(current, own.clone())), own.clone()),
             })
         });
         self.0.decode(&first.await?)
@@ -344,8 +350,11 @@ impl Key {
         .await
     }
 
-    pub(super) fn content(&self, value: Field) -> NewTuple {
-        self.0.entries.options.apply(self.0.tuple(Some(value)))
+    pub(super) fn content(&self, current: &KeyVersion, value: Field) -> NewTuple {
+        let old = current.signer.zip(current.content.as_ref());
+        let old = old.map(|(signer, old)| Access::heritable(signer, old.attributes.as_ref()));
+        let options = self.0.entries.options.inheriting(old.unwrap_or_default());
+        options.apply(self.0.tuple(Some(value)))
     }
 
     async fn current(&self) -> Result<KeyVersion, Error> {

@@ -379,6 +379,7 @@ async fn write_through_placeholder(
         },
         ttl: anchors_of(entries).lease_ttl,
         parent: None,
+        ..WriteOptions::default()
     };
     let (id, hash) = entries.write(options.apply(placeholder())).await?;
     let (new, parent) = finish(&id);
@@ -431,6 +432,7 @@ fn anchor_options(space: &Entries, parent: Option<VersionId>) -> WriteOptions {
         },
         ttl: space.lease_ttl,
         parent,
+        ..WriteOptions::default()
     }
 }
 

@@ -9,13 +9,13 @@
 //! # let connect = async |name| bts_client::Client::connect(bts_client::Config::load(cluster.settings(name)).unwrap()).await;
 //! # let (alice, bob) = (connect("alice").await?, connect("bob").await?);
 //! // Alice creates the sealing key, and shares it with Bob.
-//! let space = alice.space("payroll")?;
+//! let space = alice.space("payroll.sealed")?;
 //! let key = space.create_sealing_key(&[Open, Matchable, Secret], &[bob.public_key()]).await?;
 //! space.sealed(&key).out(("salary", "carol", 5200)).await?;
 //!
 //! // Bob needs only Alice's public key.
-//! let key = bob.space("payroll")?.load_sealing_key(alice.public_key()).await?;
-//! let payroll = bob.space("payroll")?.sealed(&key);
+//! let key = bob.space("payroll.sealed")?.load_sealing_key(alice.public_key()).await?;
+//! let payroll = bob.space("payroll.sealed")?.sealed(&key);
 //! let (_, _, amount) = payroll.rd(template!["salary", "carol", ?u64]).await?;
 //! assert_eq!(amount, 5200);
 //!
@@ -80,6 +80,14 @@ impl SealingKey {
         layout: &[Protection],
         members: &[PublicKey],
     ) -> Result<Self, Error> {
+        // The read refreshes the policy.
+        if entries.is_plain
+            && !entries.is_sealed_for_all()?
+            && !(entries.is_sealed().await.and(entries.is_sealed_for_all())?)
+        {
+            let space = entries.name.base().into();
+            return Err(SealingKeyError::NotSealed { space }.into());
+        }
         let key = Self::empty(entries, entries.shared.public_key());
         key.append(|keyring| keyring.first_record(layout, members))
             .await?;
@@ -103,7 +111,7 @@ impl SealingKey {
             && let Err(error) = CallState::begin()
                 .scope(key.mark(Timeout::Total(marker_time)))
                 .await
-            && !entries.policy_seals()?
+            && !entries.is_sealed_for_all()?
         {
             tracing::warn!(
                 "other processes with this client key can write plain tuples into {} by mistake: set `sealed = true` in its policy ({error})",

@@ -11,6 +11,7 @@ use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt};
 use serde::Serialize;
 
+use super::claim::has_had_sealing_key;
 use super::convert::{read, read_tuple};
 use super::encoding::Decoded;
 use super::take::Taken;
@@ -341,7 +342,8 @@ impl<M: Mode> Space<M> {
     }
 
     /// Removes the matching tuples that are [unreadable](Error::Unreadable), and returns their
-    /// number. Tuples that exceed the size limit are kept. The call reads all matching tuples.
+    /// number. It keeps tuples that exceed the size limit, and invalid seals whose writer may have used
+    /// another sealing key. The call reads all matching tuples.
     ///
     /// # Errors
     ///
@@ -370,6 +372,12 @@ impl<M: Mode> Space<M> {
                 {
                     Ok(Decoded::Tuple(_) | Decoded::Unreadable(Defect::TooLarge { .. }))
                     | Err(Error::BadValue { .. }) => {}
+                    Ok(Decoded::Unreadable(Defect::Invalid(_)))
+                        if self.encoding.is_sealed()
+                            && has_had_sealing_key(&self.entries, &found).await? =>
+                    {
+                        self.check_member().await?
+                    }
                     Ok(Decoded::Removed | Decoded::Unreadable(_)) => {
                         self.check_member().await?;
                         removed += u64::from(self.entries.remove_listed(found).await?);

@@ -306,6 +306,9 @@ impl<M: Mode> Space<M> {
     }
 
     pub(super) fn encode_template(&self, template: &Template) -> Result<Template, Error> {
+        if matches!(self.encoding, Encoding::Plain) {
+            self.entries.check_plain_search()?;
+        }
         if !matches!(self.encoding, Encoding::Raw) {
             reference::check_prefixes(template)?;
         }

@@ -167,11 +167,11 @@ impl Client {
 }
 
 impl Space {
-    /// Returns whether the space is sealed: the policy says so, or this client key has created or
-    /// loaded a sealing key here. No other client can change the result.
+    /// Returns whether the space is sealed: its name ends in `.sealed`, the policy says so, or this
+    /// client key has loaded a sealing key here. No other client can change the result.
     ///
-    /// In a sealed space, a handle that is neither `sealed` nor [`raw`](Self::raw) refuses to write
-    /// tuples, tasks, keys and logs, with [`Error::Sealed`]. A client checks whether its own key
+    /// In a sealed space, a handle that is neither `sealed` nor [`raw`](Self::raw) refuses to search for
+    /// tuples, and to write tuples, tasks, keys and logs, with [`Error::Sealed`]. A client checks whether its own key
     /// has marked the space as sealed only before its first write, and in this call.
     ///
     /// # Errors
@@ -185,7 +185,7 @@ impl Space {
         let known = &self.entries.shared.sealed;
         let space = self.entries.name.keys();
         let is_sealed = self.entries.is_sealed().await?;
-        if is_sealed && !self.entries.policy_seals()? {
+        if is_sealed && !self.entries.is_sealed_for_all()? {
             known.set(space.clone(), true);
         }
         // This client may have loaded the sealing key without being able to store its marker.
@@ -237,6 +237,10 @@ impl<M: Mode> Space<M> {
     ///
     /// This client is always on the lists, so that it can find and remove the tuples that count
     /// against its quota. The exception is an empty `take` list, which makes tuples permanent.
+    ///
+    /// A swap, a commit and a write of a key inherit each list that the handle does not set from what
+    /// they replace. [`allow_any_reader`](Self::allow_any_reader) and
+    /// [`allow_any_taker`](Self::allow_any_taker) drop these lists instead.
     #[must_use]
     pub fn with_access(&self, mut access: Access) -> Self {
         let me = self.entries.shared.public_key();
@@ -246,6 +250,25 @@ impl<M: Mode> Space<M> {
         }
         let mut space = self.clone();
         space.entries.options.access = access;
+        space
+    }
+
+    /// Returns a handle to the same space that writes no read list, not even an inherited one, or
+    /// that of a task with named workers.
+    #[must_use]
+    pub fn allow_any_reader(&self) -> Self {
+        let mut space = self.clone();
+        let options = &mut space.entries.options;
+        (options.access.read, options.unlisted.read) = (None, true);
+        space
+    }
+
+    /// Returns a handle to the same space that writes no take list, not even an inherited one.
+    #[must_use]
+    pub fn allow_any_taker(&self) -> Self {
+        let mut space = self.clone();
+        let options = &mut space.entries.options;
+        (options.access.take, options.unlisted.take) = (None, true);
         space
     }
 

@@ -1,4 +1,4 @@
-//! Removes everything in a space that counts against the quota of a client key.
+//! Frees the quota of a client key in a space.
 
 use std::collections::{HashMap, HashSet};
 use std::future::ready;
@@ -18,6 +18,7 @@ use super::claim::parent_for_claim_of;
 use crate::entries::Entries;
 use crate::entries::removal;
 use crate::error::Error;
+use crate::large::reference::is_reference;
 use crate::runtime::calls;
 use crate::template::{Pattern, Template};
 
@@ -27,7 +28,33 @@ pub(crate) const BINDING: &str = "task id";
 /// Number of concurrent listings.
 const LISTINGS_AT_ONCE: usize = 8;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    Own,
+    All,
+}
+
 impl Space {
+    /// Removes the tuples that this client key has written with `out`, and the tasks that it has
+    /// pushed, unless another client has changed them since. Such tasks lose this client's files.
+    /// Returns the number of removed items.
+    ///
+    /// The call keeps keys, the tuples of swaps and commits, and the results of other clients'
+    /// tasks, because other clients may need them. [`purge_all_own`](Self::purge_all_own) also
+    /// removes these.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes). Some items may already have been removed. The
+    /// call is safe to retry.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
+    pub async fn purge_own(&self) -> Result<u64, Error> {
+        self.purge_signed(Extent::Own).await
+    }
+
     /// Removes all tuples, tasks, results and large values whose last writer is this client key,
     /// and deletes the values of keys that it wrote last. Tasks that other clients have updated
     /// since lose this client's files. Returns the number of removed items.
@@ -47,7 +74,12 @@ impl Space {
     /// # Cancel safety
     ///
     /// After the future is dropped, the call may have done any part of its work.
-    pub async fn purge_own(&self) -> Result<u64, Error> {
+    pub async fn purge_all_own(&self) -> Result<u64, Error> {
+        self.purge_signed(Extent::All).await
+    }
+
+    async fn purge_signed(&self, extent: Extent) -> Result<u64, Error> {
+        let spares_others = extent == Extent::Own;
         calls::run(async {
             let of = |name| self.entries.unrestricted(name).even_if_sealed();
             let (name, me) = (&self.entries.name, self.entries.shared.public_key());
@@ -70,13 +102,15 @@ impl Space {
                 if let Some(version) = current.get_mut(&found.id.at(0)) {
                     *version = Some((found.id.clone(), found.signer));
                 }
-                found.tuple.0.first() == Some(&BINDING.into()) && parent_of(found).is_some()
+                (found.tuple.0.first() == Some(&BINDING.into()) && parent_of(found).is_some())
+                    || (spares_others && !concerns_only_signer(found))
             };
             let tuples = remove_own(of(name.clone()), 0..=FIELDS_MAX, is_kept).await?;
             // The marker of a sealed space protects this client.
             let is_kept = |found: &FoundVersion| {
-                key::parse(&found.tuple)
-                    .is_none_or(|(name, value)| value.is_none() || name.starts_with(key::OWNED))
+                spares_others
+                    || key::parse(&found.tuple)
+                        .is_none_or(|(name, value)| value.is_none() || name.starts_with(key::OWNED))
             };
             let keys = remove_own(of(name.keys()), 3..=3, is_kept).await?;
             // A file is kept only for this client's own data, or for a claim by this client that
@@ -88,8 +122,11 @@ impl Space {
             };
             // A needed anchor expires when its tuple is removed.
             let is_needed = |anchor: &FoundVersion| {
-                parent_of(anchor)
-                    .is_some_and(|parent| !listed.contains(&anchor.id) || keeps_file(parent))
+                parent_of(anchor).is_some_and(|parent| {
+                    !listed.contains(&anchor.id)
+                        || keeps_file(parent)
+                        || (spares_others && *parent.origin() != me)
+                })
             };
             let lengths = Anchor::FIELDS..=Anchor::FIELDS;
             Ok(tuples + keys + remove_own(anchors, lengths, is_needed).await?)
@@ -131,6 +168,25 @@ async fn remove_own(
 fn parent_of(found: &FoundVersion) -> Option<&VersionId> {
     let expiry = found.attributes.as_ref()?.expiry.as_ref()?;
     expiry.parent.as_deref()
+}
+
+/// Returns whether a version is the result of its signer's `out`, or a task that its signer has
+/// pushed. Only tasks have ranks.
+fn concerns_only_signer(found: &FoundVersion) -> bool {
+    let is_own = |id: &VersionId| *id.origin() == found.signer;
+    if found
+        .attributes
+        .as_ref()
+        .is_some_and(|all| all.rank.is_some())
+    {
+        return is_own(&found.id);
+    }
+    // A large tuple replaces its placeholder.
+    let first_version = u64::from(found.tuple.fields().iter().any(is_reference));
+    is_own(&found.id)
+        && parent_of(found).is_none_or(is_own)
+        && *found.state() == State::Free
+        && found.id.version() <= first_version
 }
 
 /// Returns whether a version is a claim, a commit record, or another client's tuple that the signer

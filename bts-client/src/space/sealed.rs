@@ -12,22 +12,22 @@ use crate::seal::{Protection, SealingKey};
 
 impl Space {
     /// Creates a sealing key for this space, and shares it with these members. This client becomes
-    /// the *founder* of the key, and a member.
+    /// the *founder* of the key, and a member. The name of the space must end in `.sealed`, unless its
+    /// policy seals it, or the handle is [raw](Self::raw).
     ///
     /// `layout` says how the first fields of each tuple are protected. All further fields are
     /// secret.
     ///
     /// # Errors
     ///
-    /// Fails like a [write](crate::Error#writes), or with [`Error::SealingKey`] if a member's
+    /// Fails like a [write](crate::Error#writes), or with [`Error::SealingKey`] if the space is not sealed, if a member's
     /// public key is invalid, or if this client has already created a sealing key for this space.
     /// In the last case, [load](Self::load_sealing_key) the sealing key. That case can also occur
     /// when you retry after an error with a [possible effect](crate::Error::effect).
     ///
     /// # Cancel safety
     ///
-    /// After the future is dropped, the key may exist although the space is not marked as sealed.
-    /// Loading the key marks the space.
+    /// After the future is dropped, the key may exist.
     pub async fn create_sealing_key(
         &self,
         layout: &[Protection],
@@ -54,8 +54,8 @@ impl Space {
         calls::run(SealingKey::load(&self.entries, founder)).await
     }
 
-    /// Lets this client key write plaintext to this space again, unless the policy says that the
-    /// space is sealed. The sealing key is not deleted.
+    /// Lets this client key write plaintext to this space again, unless its name or its policy
+    /// seals it. The sealing key is not deleted.
     ///
     /// # Errors
     ///

@@ -122,7 +122,7 @@ impl<M: Mode> Space<M> {
             while let TakeOutcome::Declined(old, _loan) = attempts.next(decline).await? {
                 let tuple = read_tuple::<Q>(&old.tuple, old.author())?;
                 let new = match calls::outside(|| with(tuple)) {
-                    Ok(new) => self.entries.options.apply(to_tuple(&new)?),
+                    Ok(new) => self.entries.options.replacing(&old).apply(to_tuple(&new)?),
                     Err(error) => return Ok(Some(Err(error))),
                 };
                 if Box::pin(self.swap_version(&old, new)).await? {
@@ -175,7 +175,7 @@ impl<M: Mode> Space<M> {
         let replace = move |found: &FoundVersion| -> Result<NewTuple, Error> {
             let old = read_tuple::<Q>(&found.tuple, found.author())?;
             let mut with = lock(&with);
-            Ok(options.apply(to_tuple(&with(old))?))
+            Ok(options.replacing(found).apply(to_tuple(&with(old))?))
         };
         let callback = |failure: CallbackFailure| {
             let (encoding, replace) = (self.encoding.clone(), replace.clone());

@@ -203,7 +203,7 @@ async fn large_tuple_of_another_type_is_downloaded_once() -> Outcome {
 #[tokio::test]
 async fn sealed_mismatch_ends_no_waiting_worker() -> Outcome {
     let (_alice, plain) = space_of("alice", "claim-sign").await;
-    let space = plain.sealed(&plain.create_sealing_key(&[], &[]).await?);
+    let space = plain.sealed(&plain.raw().create_sealing_key(&[], &[]).await?);
     space.out(("job", -1)).await?;
     let later = async {
         let alone = space.rdp(template![?String, ?u64]).await;

@@ -145,7 +145,7 @@ async fn sealed_dead_letter_reveals_no_reason() -> Tested {
         ("work-open", &[Open, Secret, Open, Open]),
     ] {
         let (_alice, plain) = space_of("alice", name).await;
-        let space = plain.sealed(&plain.create_sealing_key(layout, &[]).await?);
+        let space = plain.sealed(&plain.raw().create_sealing_key(layout, &[]).await?);
         let jobs = template!["job", ?String];
         space.out(("job", "result", "is no", "letter")).await?;
         space.wait_none(&jobs).await?;

@@ -34,6 +34,10 @@ pub enum Selection {
     /// The stored anchors of the file with this [name](crate::file::FileRef::name). The tuples that
     /// refer to the file are kept.
     File(Digest),
+    /// Like [`Client`](Self::Client), but selects a plain tuple by its author, and not by the creator
+    /// of its entry. Tasks, claims, commit records and anonymous tuples are selected as there,
+    /// because their signer may have merely claimed them.
+    Author(PublicKey),
 }
 
 impl Selection {
@@ -48,8 +52,13 @@ impl Selection {
         let expiry = attributes.and_then(|attributes| attributes.expiry.as_ref());
         match (self, id.kind()) {
             (_, EntryKind::Key(_)) if expiry.is_some_and(Expiry::is_short) => false,
-            (Self::Client(client), EntryKind::Key(key)) => author == client && !key.is_log,
-            (Self::Client(key), EntryKind::Tuple) => {
+            (Self::Author(key), EntryKind::Tuple) if attributes.is_none_or(is_authored) => {
+                author == key
+            }
+            (Self::Client(client) | Self::Author(client), EntryKind::Key(key)) => {
+                author == client && !key.is_log
+            }
+            (Self::Client(key) | Self::Author(key), EntryKind::Tuple) => {
                 // Without its record, a decided commit of another client would stay incomplete.
                 let is_record = matches!(
                     State::of(attributes),
@@ -81,4 +90,10 @@ impl Selection {
             (Self::Keys { .. }, EntryKind::Tuple) | (Self::File(_), _) => false,
         }
     }
+}
+
+/// Returns whether the signer of a content has chosen its fields. Only tasks have ranks.
+fn is_authored(attributes: &Attributes) -> bool {
+    let is_task = attributes.rank.is_some() || attributes.patch.is_some();
+    !is_task && matches!(attributes.state, State::Free | State::Staged { .. })
 }

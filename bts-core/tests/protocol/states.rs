@@ -123,6 +123,18 @@ fn hidden_contents_must_end_or_return() {
 }
 
 #[test]
+fn dropping_an_author_spares_what_it_has_only_claimed() {
+    let id = foreign_id();
+    let droppers = |new: &NewTuple| {
+        [*id.origin(), SIGNER]
+            .map(|key| Selection::Author(key).contains(&id, &SIGNER, new.attributes.as_ref()))
+    };
+    assert_eq!(droppers(&free()), [false, true]);
+    assert_eq!(droppers(&free().claimed(1000)), [true, false]);
+    assert_eq!(droppers(&free().anonymous()), [true, false]);
+}
+
+#[test]
 fn dropping_the_creator_spares_commit_records() {
     let id = foreign_id();
     let creator = Selection::Client(*id.origin());

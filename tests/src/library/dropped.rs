@@ -313,7 +313,8 @@ impl Trial {
 
         let space = self.program.client.space("dropped")?;
         let me = self.program.client.public_key();
-        let create = || space.create_sealing_key(&[Protection::Open], &[]);
+        let raw = space.raw();
+        let create = || raw.create_sealing_key(&[Protection::Open], &[]);
         self.cut(create()).await;
         self.cut(space.load_sealing_key(me)).await;
         sleep(SETTLING).await;

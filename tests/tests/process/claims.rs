@@ -106,6 +106,7 @@ async fn sealed_large_tuple_outlasts_its_writer_and_a_purge() -> Outcome {
         .space("scans")?
         .with_lease_ttl(Duration::from_secs(10));
     let key = plain
+        .raw()
         .create_sealing_key(&[Open], &[bob.public_key()])
         .await?;
     let of_alice = plain.sealed(&key);
@@ -150,7 +151,7 @@ async fn sealed_large_tuple_outlasts_its_writer_and_a_purge() -> Outcome {
 async fn plain_claim_skips_sealed_tuples() -> Outcome {
     let (_cluster, [alice, bob, _]) = with_faulty_replica(Behavior::Liar).await;
     let plain = alice.space("scans")?;
-    let sealed = plain.sealed(&plain.create_sealing_key(&[Open], &[]).await?);
+    let sealed = plain.sealed(&plain.raw().create_sealing_key(&[Open], &[]).await?);
     for size in [10, 100_000] {
         sealed.out(("scan", random(size))).await?;
     }

@@ -16,7 +16,7 @@ async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
     let [founder, bob_key, carol_key] = clients.each_ref().map(|client| client.public_key());
     let [alice, bob, carol] = clients
         .each_ref()
-        .map(|client| client.space("payroll").expect("a name"));
+        .map(|client| client.space("payroll.sealed").expect("a name"));
     let key = alice
         .create_sealing_key(&[Open, Matchable, Secret], &[bob_key])
         .await?;
@@ -89,11 +89,11 @@ async fn sealed_concurrent_replacements_of_the_key_both_count() -> Outcome {
     let [founder, bob, carol] = clients.each_ref().map(|client| client.public_key());
     let dave = [cluster.client(0).await.public_key()];
     let one = clients[0]
-        .space("payroll")?
+        .space("payroll.sealed")?
         .create_sealing_key(&[], &[bob, carol])
         .await?;
     let other = clients[1]
-        .space("payroll")?
+        .space("payroll.sealed")?
         .load_sealing_key(founder)
         .await?;
     tokio::try_join!(
@@ -109,19 +109,22 @@ async fn sealed_concurrent_replacements_of_the_key_both_count() -> Outcome {
 async fn sealed_cancelled_takes_lose_no_tuple() -> Outcome {
     let (_cluster, [writer, taker, _]) = with_faulty_replica(Behavior::Liar).await;
     let key = writer
-        .space("jobs")?
+        .space("jobs.sealed")?
         .create_sealing_key(&[Open], &[taker.public_key()])
         .await?;
     writer
-        .space("jobs")?
+        .space("jobs.sealed")?
         .sealed(&key)
         .out_all((0..40).map(|number| ("job", number)))
         .await?;
     let key = taker
-        .space("jobs")?
+        .space("jobs.sealed")?
         .load_sealing_key(writer.public_key())
         .await?;
-    let (jobs, query) = (taker.space("jobs")?.sealed(&key), template!["job", ?u64]);
+    let (jobs, query) = (
+        taker.space("jobs.sealed")?.sealed(&key),
+        template!["job", ?u64],
+    );
     let mut taken = Vec::new();
     for step in 1..=12 {
         let patience = Duration::from_millis(step * step * 3);

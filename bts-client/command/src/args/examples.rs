@@ -31,10 +31,13 @@ pub(super) const EXAMPLES: &[(&str, &str)] = &[
     ("seal create", SEAL),
     (
         "seal replace",
-        "bts --space payroll --sealed alice seal replace --remove bob",
+        "bts --space payroll.sealed --sealed alice seal replace --remove bob",
     ),
-    ("seal show", "bts --space payroll --sealed alice seal show"),
-    ("seal forget", "bts --space payroll seal forget"),
+    (
+        "seal show",
+        "bts --space payroll.sealed --sealed alice seal show",
+    ),
+    ("seal forget", "bts --space payroll.sealed seal forget"),
     ("tasks map", MAP),
     ("tasks work", "bts tasks work hashes -- sha256sum {}"),
     ("tasks push", PUSH),
@@ -146,9 +149,9 @@ const CLAIM: &str = r#"# Replace one ("number", N) with ("square", N, N*N)
 bts claim '("number", int)' --field 1 -- sh -c 'read n; echo "(\"square\", $n, $((n * n)))"'"#;
 
 const SEAL: &str = r#"# alice founds the key, and shares it with bob
-bts --space payroll seal create --fields open,matchable,secret bob
-bts --space payroll --sealed alice out '("salary", "carol", 5200)'
-bts --space payroll --sealed alice rdp '("salary", "carol", int)'"#;
+bts --space payroll.sealed seal create --fields open,matchable,secret bob
+bts --space payroll.sealed --sealed alice out '("salary", "carol", 5200)'
+bts --space payroll.sealed --sealed alice rdp '("salary", "carol", int)'"#;
 
 const MAP: &str = r"find . -type f | bts tasks map hashes -- sha256sum {} > sums
 ls scans/*.tiff | bts tasks map ocr --job night --file {} --file model \

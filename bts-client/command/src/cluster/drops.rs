@@ -75,7 +75,7 @@ impl Target {
         let (prefixes, name) = match (self, below) {
             (Self::Keys("log", _, name), Some(_)) => (&["log"][..], name),
             (_, Some(_)) => return Err("--below applies only to --drop log/NAME".into()),
-            (Self::Client(name), None) => return Ok(whole(Selection::Client(client_named(name)?))),
+            (Self::Client(name), None) => return Ok(whole(Selection::Author(client_named(name)?))),
             (Self::Space(space), None) => return Ok(whole(Selection::Space(space.clone()))),
             (Self::Keys(_, prefixes, name), None) => (*prefixes, name),
         };
@@ -109,7 +109,7 @@ impl Dropped {
         spaces: &[SpaceInfo],
     ) -> Result<Vec<String>, Failure> {
         let lines: Vec<_> = match &self.selection {
-            Selection::Client(key) => {
+            Selection::Client(key) | Selection::Author(key) => {
                 let used = |space: &SpaceInfo| {
                     let bytes = HumanBytes(*space.clients.get(key)?);
                     Some(format!("up to {bytes} in space {}", escape(&space.name)))
@@ -159,7 +159,9 @@ pub(crate) fn title(
     client: impl Fn(&PublicKey) -> String,
 ) -> String {
     match selection {
-        Selection::Client(key) => format!("drop the data of client {}", client(key)),
+        Selection::Client(key) | Selection::Author(key) => {
+            format!("drop the data of client {}", client(key))
+        }
         Selection::File(name) => format!("drop the lost file {name}"),
         Selection::Space(space) => format!("drop space {:?}", space.base()),
         Selection::Keys { space, below, .. } => {

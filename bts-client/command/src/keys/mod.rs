@@ -16,7 +16,7 @@ use self::hold::HeldValue;
 use crate::authors::ShowAuthors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::value::{self, Ttl};
+use crate::value::{self, Writing};
 
 const VALUES: &str = r#"The value, written like a field of a tuple: 17, 0.5, true, '"17"', 'x"00ff"'. Anything else is text."#;
 
@@ -41,7 +41,7 @@ pub(crate) enum KeyCommand {
         #[arg(long, value_name = "VERSION")]
         if_version: Option<u64>,
         #[command(flatten)]
-        ttl: Ttl,
+        writing: Writing,
     },
     /// Set a write-once value, unless the key already has one, and print the permanent value
     Once(NamedValue),
@@ -52,7 +52,7 @@ pub(crate) enum KeyCommand {
         #[command(flatten)]
         new: NamedValue,
         #[command(flatten)]
-        ttl: Ttl,
+        writing: Writing,
     },
     /// Delete the value of a key
     Delete {
@@ -152,9 +152,9 @@ pub(crate) async fn key(
         KeyCommand::Set {
             new: NamedValue { name, value },
             if_version,
-            ttl,
+            writing,
         } => {
-            let key = ttl.apply(space).key(name);
+            let key = writing.apply(client, space)?.key(name);
             match *if_version {
                 None => drop(key.set(value).await?),
                 Some(version) if key.compare_and_set(version, value).await?.is_some() => {}
@@ -170,8 +170,8 @@ pub(crate) async fn key(
         KeyCommand::Once(new) => {
             output.value(Some(space.key(&new.name).once(new.value.clone()).await?))
         }
-        KeyCommand::SetIfAbsent { new, ttl } => {
-            let key = ttl.apply(space).key(&new.name);
+        KeyCommand::SetIfAbsent { new, writing } => {
+            let key = writing.apply(client, space)?.key(&new.name);
             output.value(Some(key.set_if_absent(new.value.clone()).await?))
         }
         KeyCommand::Delete { name, prefix } => delete(space, name, *prefix, output).await,

@@ -202,10 +202,13 @@ pub(crate) enum Command {
         #[arg(long, value_name = "NAME", conflicts_with = "ids")]
         job: Option<String>,
     },
-    /// Remove all tasks and results of a queue, and stop the running tasks
+    /// Remove this client's tasks and results from a queue, and stop the running tasks
     Clear {
         /// The name of the queue
         queue: String,
+        /// Also remove the tasks and the unread results of other clients
+        #[arg(long)]
+        all: bool,
     },
     /// Sign this client's tasks anew after `bts cluster migrate`, in all spaces that it may read
     ///

@@ -105,8 +105,18 @@ pub(super) async fn retry_all(queue: &Queue, output: &Output) -> Result<Exit, Fa
     Intervention::Retry.report_all(queue, retried, output).await
 }
 
-pub(super) async fn clear(queue: &Queue, output: &Output) -> Result<Exit, Failure> {
-    let removed = queue.clear().await?;
+pub(super) async fn clear(queue: &Queue, all: bool, output: &Output) -> Result<Exit, Failure> {
+    let removed = if all {
+        queue.clear_all().await?
+    } else {
+        queue.clear().await?
+    };
+    if !all && let Ok(left @ 1..) = queue.info().await.map(|info| info.total()) {
+        output.message(&format!(
+            "the queue still has about {}; --all also removes those of other clients",
+            counted(left, "task")
+        ));
+    }
     Intervention::Remove
         .report_all(queue, removed, output)
         .await

@@ -108,7 +108,7 @@ pub(crate) async fn run(
             Intervention::Remove.apply(&named(queue), ids, output).await
         }
         Command::Migrate(options) => crate::cluster::migrate::tasks(client, options, output).await,
-        Command::Clear { queue } => manage::clear(&named(queue), output).await,
+        Command::Clear { queue, all } => manage::clear(&named(queue), *all, output).await,
     }
 }
 

@@ -12,7 +12,7 @@ use super::claims::ClaimsCommand;
 use super::work::WorkOptions;
 use crate::authors::ShowAuthors;
 use crate::syntax::{replacement, template, tuple};
-use crate::value::Ttl;
+use crate::value::Writing;
 
 /// The commands that also work in a sealed space.
 #[derive(Debug, Subcommand)]
@@ -26,7 +26,7 @@ pub(crate) enum TupleCommand {
         #[arg(long)]
         file: Option<PathBuf>,
         #[command(flatten)]
-        ttl: Ttl,
+        writing: Writing,
     },
     /// Wait for a matching tuple, and print it
     Rd(Read),
@@ -111,21 +111,26 @@ pub(crate) enum TupleCommand {
         #[arg(value_parser = template)]
         template: Template,
     },
-    /// Delete damaged tuples, or all data of this client, and print the count
+    /// Delete damaged tuples, or the data of this client, and print the count
     Purge {
         /// Delete the matching tuples that have missing files or invalid seals
         #[arg(value_parser = template, required_unless_present = "mine")]
         template: Option<Template>,
-        /// Free this client's quota in the space: delete all tuples, tasks, results and key values
-        /// that this client wrote last, and its files in all other tasks. Locks and permanent data
-        /// are kept
+        /// Free this client's quota in the space: delete the tuples that it wrote with `out`, and its
+        /// tasks. A task that another client has changed stays, but loses its input files
         #[arg(long, conflicts_with = "template")]
         mine: bool,
+        /// Also delete what other clients may need: all tuples, results, files and key values that
+        /// this client wrote last. Locks and permanent data are kept
+        #[arg(long, conflicts_with = "template")]
+        all: bool,
     },
     /// Bulk-load tuples from a file
     Load {
         /// A JSON list of lists, or one tuple per line (- is stdin)
         file: PathBuf,
+        #[command(flatten)]
+        writing: Writing,
     },
     /// Print all tuples of the space, or all that match, in a format that `load` reads
     ///
@@ -180,5 +185,5 @@ pub(crate) struct Swap {
     #[command(flatten)]
     pub(crate) authors: ShowAuthors,
     #[command(flatten)]
-    pub(crate) ttl: Ttl,
+    pub(crate) writing: Writing,
 }

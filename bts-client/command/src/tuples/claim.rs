@@ -11,7 +11,7 @@ use crate::keys::hold::LeaseTtl;
 use crate::output::Output;
 use crate::process::run::Observer;
 use crate::process::signals::Signals;
-use crate::value::Ttl;
+use crate::value::Writing;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ClaimOptions {
@@ -20,7 +20,7 @@ pub(crate) struct ClaimOptions {
     #[command(flatten)]
     lease_ttl: LeaseTtl,
     #[command(flatten)]
-    ttl: Ttl,
+    writing: Writing,
 }
 
 impl Observer for CancellationToken {
@@ -36,7 +36,7 @@ impl ClaimOptions {
         space: &Space<M>,
         output: &Output,
     ) -> Result<Exit, Failure> {
-        let space = self.lease_ttl.apply(&self.ttl.apply(space));
+        let space = self.lease_ttl.apply(&self.writing.apply(client, space)?);
         let program = Program::new(&self.program, client, &space, output)?;
         let mut signals = Signals::listen_as_worker();
         let claim = tokio::select! {

@@ -38,9 +38,11 @@ pub(crate) async fn run<M: Mode>(
         output: &output.for_taken_tuples(),
     };
     match command {
-        TupleCommand::Out { tuples, file, ttl } => {
-            out(&ttl.apply(space), tuples, file.as_deref()).await
-        }
+        TupleCommand::Out {
+            tuples,
+            file,
+            writing,
+        } => out(&writing.apply(client, space)?, tuples, file.as_deref()).await,
         TupleCommand::Rd(read) | TupleCommand::Take(read) if is_streamed(read, output) => {
             let is_take = matches!(command, TupleCommand::Take(_));
             stream_field(space, read, is_take, true, output).await
@@ -71,7 +73,10 @@ pub(crate) async fn run<M: Mode>(
             taker.take(space, read, Wanted::UpTo(up_to.get())).await
         }
         TupleCommand::Swap(swap) | TupleCommand::Swapp(swap) => {
-            let (space, query) = (swap.ttl.apply(space), (&swap.template).with_author());
+            let (space, query) = (
+                swap.writing.apply(client, space)?,
+                (&swap.template).with_author(),
+            );
             let old = match command {
                 TupleCommand::Swap(_) => Some(space.swap(query, replacement(swap)?).await?),
                 _ => space.swapp(query, replacement(swap)?).await?,
@@ -91,14 +96,17 @@ pub(crate) async fn run<M: Mode>(
             output.removal(space.remove_all(template).await?, LEFT)
         }
         TupleCommand::Count { template } => output.value(Some(space.count(template).await?.into())),
-        TupleCommand::Purge { template, .. } => {
+        TupleCommand::Purge { template, all, .. } => {
             let removed = match template {
                 Some(template) => space.purge(template).await?,
+                None if *all => space.raw().purge_all_own().await?,
                 None => space.raw().purge_own().await?,
             };
             output.value(Some(removed.into()))
         }
-        TupleCommand::Load { file } => load::run(space, file, output).await,
+        TupleCommand::Load { file, writing } => {
+            load::run(&writing.apply(client, space)?, file, output).await
+        }
         TupleCommand::Dump { template } => dump::run(space, template.as_ref(), output).await,
         TupleCommand::Watch(options) => watch::run(client, space, options, output).await,
     }

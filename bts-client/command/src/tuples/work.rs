@@ -15,7 +15,7 @@ use crate::output::Output;
 use crate::process::run::Observer;
 use crate::process::signals::Signals;
 use crate::tasks::work::{print_summary, watch_cluster};
-use crate::value::{Ttl, seconds, seconds_or_zero};
+use crate::value::{Writing, seconds, seconds_or_zero};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WorkOptions {
@@ -46,7 +46,7 @@ pub(crate) struct WorkOptions {
     )]
     claim_ttl: u64,
     #[command(flatten)]
-    ttl: Ttl,
+    writing: Writing,
 }
 
 impl Observer for Delivery {
@@ -72,7 +72,7 @@ impl WorkOptions {
             };
             async move { program.run(&tuple, variables, &delivery).await.0 }
         };
-        let worker = self.worker(space);
+        let worker = self.worker(&self.writing.apply(client, space)?);
         let stopper = worker.stopper();
         let worked = tokio::select! {
             never = watch_cluster(client, |message| output.message(message)) => never,
@@ -84,7 +84,7 @@ impl WorkOptions {
     }
 
     fn worker<M: Mode>(&self, space: &Space<M>) -> Worker<Tuple, M> {
-        let mut worker = (self.ttl.apply(space))
+        let mut worker = space
             .worker(&self.program.template)
             .grace(self.grace)
             .claim_ttl(Duration::from_secs(self.claim_ttl))

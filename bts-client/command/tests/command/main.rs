@@ -23,6 +23,7 @@ mod shell_files;
 mod shell_ids;
 mod shell_jobs;
 mod shell_outputs;
+mod shell_privacy;
 mod shell_results;
 mod shell_resume;
 mod shell_tasks;

@@ -127,11 +127,11 @@ fn shell_sealed_space_follows_its_members() {
     expect_script(&[
         ("bts --sealed alice rdp '(_)'", 4, ""),
         (
-            "bts seal create --fields open,matchable bob | cut -d , -f 1",
+            "bts --raw seal create --fields open,matchable bob | cut -d , -f 1",
             0,
             "fields open\nmember alice\nmember bob\n",
         ),
-        ("bts seal create --fields open", 4, ""),
+        ("bts --raw seal create --fields open", 4, ""),
         (
             "bts --sealed alice out '(1, \"carol\", 52)'; bts --raw dump | grep -c carol",
             1,

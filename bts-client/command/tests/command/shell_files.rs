@@ -160,7 +160,7 @@ fn shell_log_is_followed_and_its_cut_is_marked() {
 #[test]
 fn shell_large_field_of_a_sealed_space_is_encrypted_on_disk() {
     let site = Site::with_processes(1, "", "");
-    let script = r#"yes classified | head -c 300000 > in; bts seal create --fields open bob > members
+    let script = r#"yes classified | head -c 300000 > in; bts --raw seal create --fields open bob > members
         bts --sealed alice out '(1)' --file in; bob --sealed alice rd --field 1 '(1, _)' | cmp - in
         cat ../replica-0.data/files/* > stored; [ $(wc -c < stored) -gt 300000 ]; code grep -q classified stored
         bob --sealed alice in '(1, _)' | wc -c"#;

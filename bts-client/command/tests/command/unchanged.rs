@@ -133,6 +133,7 @@ async fn data_that_a_client_passes_on_has_no_author() -> Outcome {
     put_back_twice(&of_alice, &of_bob, 100_000).await?;
     let members = [bob.public_key()];
     let key = of_alice
+        .raw()
         .create_sealing_key(&[Protection::Open], &members)
         .await?;
     let shared = of_bob.load_sealing_key(alice.public_key()).await?;

@@ -59,7 +59,9 @@ class Executor(RealExecutor):
         try:
             self._client = self._call(_connect(self._settings.config))
             self._workers = [it.strip() for it in self._settings.workers.split(",")] if self._settings.workers else [self._client.name]
-            self._space = self._client.space(self._settings.space, readers=self._workers)
+            self._space = self._client.space(self._settings.space)
+            for worker in self._workers:
+                self._client.public_key_of(worker)
         except (bts.Error, ValueError) as error:
             raise WorkflowError(f"Cannot use the BTS cluster: {error}") from None
         self._warnings = _Warnings(self._warn_once)

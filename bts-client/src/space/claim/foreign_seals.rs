@@ -36,11 +36,7 @@ pub(in crate::space) async fn check_unsealed(
 ) -> Result<(), Error> {
     let is_sealed = match is_known_sealed(entries, found) {
         Some(is_sealed) => is_sealed,
-        None => {
-            let marker = marker_of(entries, found);
-            let has_had_key = entries.get(marker.clone()).await?.signer.is_some();
-            entries.shared.sealers.get_or_set(marker, has_had_key)
-        }
+        None => has_had_sealing_key(entries, found).await?,
     };
     if is_sealed {
         return Err(Error::BadValue {
@@ -49,6 +45,17 @@ pub(in crate::space) async fn check_unsealed(
         });
     }
     Ok(())
+}
+
+/// Returns whether the signer of a version has ever used a sealing key in this space.
+pub(in crate::space) async fn has_had_sealing_key(
+    entries: &Entries,
+    found: &FoundVersion,
+) -> Result<bool, Error> {
+    let marker = marker_of(entries, found);
+    let has_had_key = entries.get(marker.clone()).await?.signer.is_some();
+    entries.shared.sealers.set(marker, has_had_key);
+    Ok(has_had_key)
 }
 
 /// A seal of format 23 has no prefix: it is the number of a sealing key, a random nonce, and a

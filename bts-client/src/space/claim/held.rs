@@ -44,8 +44,10 @@ impl<M: Mode> Held<M> {
     ) -> Self {
         // An earlier holder may have staged tuples, even if it has counted no delivery.
         let may_have_been_claimed = *free.state() != State::Free;
+        let mut space = space.clone();
+        space.entries.options = space.entries.options.replacing(free);
         Self {
-            space: space.clone(),
+            space,
             holder,
             entry: free.id.at(u64::MAX),
             tuple: free.tuple.clone(),

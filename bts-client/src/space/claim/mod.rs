@@ -43,7 +43,7 @@ use crate::template::Query;
 use crate::tuple::to_tuple;
 
 pub(super) use acquire::Wanted;
-pub(super) use foreign_seals::check_unsealed;
+pub(super) use foreign_seals::{check_unsealed, has_had_sealing_key};
 pub(super) use held::Held;
 pub(super) use holder::Count;
 pub use inspect::{ClaimInfo, ClaimState};
@@ -157,7 +157,8 @@ impl<T, M: Mode> Claim<T, M> {
     /// once, even if this process dies, and no tuple of another commit ever appears. The new tuples
     /// appear one by one, and all have appeared when the call succeeds.
     ///
-    /// The new tuples get the access lists and the TTL of the handle that made the claim. If
+    /// The new tuples get the TTL of the handle that made the claim, and its access lists, or else
+    /// those of the claimed tuple. If
     /// another client finishes the commit, the tuples have no [author](crate::Authored). To write
     /// different shapes, convert each tuple with [`to_tuple`]. To write nothing, use
     /// [`remove`](Self::remove).

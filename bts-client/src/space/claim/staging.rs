@@ -90,6 +90,7 @@ impl<M: Mode> Space<M> {
             access: options.access.clone(),
             ttl: Some(STAGED_TTL),
             parent: Some(parent.clone()),
+            ..WriteOptions::default()
         };
         let mut new = hidden.apply(tuple);
         let ttl_ms = options.ttl.map(millis);
@@ -410,7 +411,12 @@ mod tests {
         let cluster = Cluster::start(4, &["alice", "bob"])?;
         let connect = async |name| Client::connect(Config::load(cluster.settings(name))?).await;
         let plain = connect("alice").await?.space("default")?.without_timeout();
-        let sealed = plain.sealed(&plain.create_sealing_key(&[Protection::Open], &[]).await?);
+        let sealed = plain.sealed(
+            &plain
+                .raw()
+                .create_sealing_key(&[Protection::Open], &[])
+                .await?,
+        );
         sealed.out(("scan", 1)).await?;
         let stored = template!["scan", _, _];
         let free = plain

@@ -116,8 +116,24 @@ impl<T, R> Tasks<T, R> {
         .await
     }
 
-    /// Removes all tasks that this client may take, in any state, and returns their number. Workers
-    /// stop the running tasks. This client's runs of other clients' checked tasks count as tasks.
+    /// Removes the tasks that this client key has pushed, in any state, and returns their number.
+    /// Workers stop the running tasks.
+    ///
+    /// # Errors
+    ///
+    /// Fails like a [write](crate::Error#writes). Some tasks may have been removed by then. Repeat
+    /// the call to remove the rest.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
+    pub async fn clear(&self) -> Result<u64, Error> {
+        self.clear_of(Origin::Creator(self.queue.me())).await
+    }
+
+    /// Works like [`clear`](Self::clear), but also removes the tasks and the unread results of all
+    /// other clients, if this client may read and take them. This client's runs of other clients'
+    /// checked tasks count as tasks.
     ///
     /// # Errors
     ///
@@ -128,25 +144,8 @@ impl<T, R> Tasks<T, R> {
     /// # Cancel safety
     ///
     /// After the future is dropped, the call may have done any part of its work.
-    pub async fn clear(&self) -> Result<u64, Error> {
-        calls::run(async {
-            let queue = &self.queue;
-            let is_foreign = |found: &FoundVersion| *found.id.origin() != queue.me();
-            let (tasks, checked, runs) = tokio::try_join!(
-                queue.remove_all(queue.tasks([]), |_| true),
-                queue.remove_all(entry::in_queue(queue, []), |_| true),
-                queue.remove_all(queue.tasks([(Position::Kind, RUN.into())]), is_foreign),
-            )?;
-            tokio::try_join!(
-                queue.free_all(None),
-                queue.remove_all(queue.latches(), |_| true),
-                queue.remove_all(job_list::template(queue, None), |_| true),
-                queue.remove_all(acknowledgements::template(queue), |_| true),
-            )?;
-            let skipped = count_protected(queue, queue.tasks([])).await?;
-            unless_skipped(tasks + checked + runs, skipped)
-        })
-        .await
+    pub async fn clear_all(&self) -> Result<u64, Error> {
+        self.clear_of(Origin::Any).await
     }
 
     /// Removes the tasks of a [job](Self::map_job), in any state, and returns their number. Workers
@@ -155,7 +154,7 @@ impl<T, R> Tasks<T, R> {
     ///
     /// # Errors
     ///
-    /// Fails like [`clear`](Self::clear), or with [`Error::Invalid`] if `CLIENT` is neither the
+    /// Fails like [`clear_all`](Self::clear_all), or with [`Error::Invalid`] if `CLIENT` is neither the
     /// name nor the public key of a client.
     ///
     /// # Cancel safety
@@ -180,6 +179,28 @@ impl<T, R> Tasks<T, R> {
                 .tasks([(Position::Group, group_field(Some(&job)))]);
             let left = tasks.with_origin(Origin::Creator(submitter));
             unless_skipped(removed, count_protected(&self.queue, left).await?)
+        })
+        .await
+    }
+
+    async fn clear_of(&self, origin: Origin) -> Result<u64, Error> {
+        calls::run(async {
+            let queue = &self.queue;
+            let of = |template: Template| template.with_origin(origin.clone());
+            let is_foreign = |found: &FoundVersion| *found.id.origin() != queue.me();
+            let (tasks, checked, runs) = tokio::try_join!(
+                queue.remove_all(of(queue.tasks([])), |_| true),
+                queue.remove_all(of(entry::in_queue(queue, [])), |_| true),
+                queue.remove_all(of(queue.tasks([(Position::Kind, RUN.into())])), is_foreign),
+            )?;
+            tokio::try_join!(
+                queue.free_all(None),
+                queue.remove_all(of(queue.latches()), |_| true),
+                queue.remove_all(of(job_list::template(queue, None)), |_| true),
+                queue.remove_all(of(acknowledgements::template(queue)), |_| true),
+            )?;
+            let skipped = count_protected(queue, of(queue.tasks([]))).await?;
+            unless_skipped(tasks + checked + runs, skipped)
         })
         .await
     }

@@ -10,7 +10,7 @@ use bts_core::ids::PublicKey;
 use sha2::{Digest, Sha256};
 
 use super::handle::Handle;
-use crate::access::{Access, millis};
+use crate::access::millis;
 use crate::error::Error;
 use crate::space::Space;
 use crate::tasks::checked::{self, Check};
@@ -216,23 +216,34 @@ impl<T, R> Tasks<T, R> {
     /// remove new tasks. By default, every client that may take in the space can do so.
     ///
     /// The list is a signed part of each task, and the workers sign the result or failure, the log
-    /// and the files. Every reader verifies these signatures, without any setting. An outcome is
-    /// valid only while the cluster admits its signer.
+    /// and the files. Every reader verifies these signatures, without any setting. The outcome of a
+    /// removed client stays valid, unless another client has relayed it.
     ///
-    /// The clients become the [take list](crate::Access::take) of the tasks, and are added to the
-    /// read list if the space has one. Give a pool of workers one key, because a list has at most
+    /// The clients become the [take list](crate::Access::take) of the tasks. Only they, this client
+    /// key and the [readers](Self::with_readers) can read the tasks. Give a pool of workers one key, because a list has at most
     /// 64 keys, and cannot grow after the push. An [ephemeral](Self::ephemeral) task fails when all
     /// its workers have declined it. A [checked](Self::checked) task cannot name workers.
     #[must_use]
     pub fn with_workers(mut self, clients: impl IntoIterator<Item = PublicKey>) -> Self {
-        let workers = self.with_own_key(clients);
-        let readers = self.queue.access().read.clone();
-        let access = Access {
-            read: readers
-                .map(|readers| self.with_own_key(readers.into_iter().chain(workers.clone()))),
-            take: Some(workers),
-        };
-        self.queue.space = self.queue.space.with_access(access);
+        let take = Some(self.with_own_key(clients));
+        self.queue.space.entries.options.access.take = take;
+        self
+    }
+
+    /// Lets only these clients read new tasks, besides this client key and the named
+    /// [workers](Self::with_workers) or attesters.
+    #[must_use]
+    pub fn with_readers(mut self, clients: impl IntoIterator<Item = PublicKey>) -> Self {
+        let read = Some(self.with_own_key(clients));
+        self.queue.space.entries.options.access.read = read;
+        self
+    }
+
+    /// Lets every client that may read in the space read new tasks, even if they name their workers
+    /// or attesters.
+    #[must_use]
+    pub fn allow_any_reader(mut self) -> Self {
+        self.queue.space = self.queue.space.allow_any_reader();
         self
     }
 
@@ -386,7 +397,7 @@ impl<T, R> Tasks<T, R> {
     /// Fails if this handle cannot push any task.
     pub(crate) fn check_settings(&self) -> Result<(), Error> {
         let needs_workers = self.queue.trusted.is_some() && !self.allows_any_worker;
-        let reason = match (&self.check, &self.queue.access().take) {
+        let reason = match (&self.check, self.queue.access().take) {
             (Some(_), Some(_)) => "a checked task has attesters, and cannot name workers too",
             (None, None) if needs_workers => {
                 "`trust` names only submitters, so any client could forge the result. Also name the `workers` (Rust: \

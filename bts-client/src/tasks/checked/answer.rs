@@ -89,7 +89,7 @@ impl Answer {
         let history = &run.task.history;
         let failed = |error: &str| Reply::Failed(shortened(error, ERROR_BYTES));
         let reply = match run.task.status {
-            Status::Done if !queue.admits(attester) => {
+            Status::Done if run.author != Some(attester) && !queue.admits(attester) => {
                 failed("the cluster does not admit this attester")
             }
             Status::Done => match Box::pin(verify(queue, entry, run, attester, lists)).await? {

@@ -109,14 +109,7 @@ struct New<'a> {
 impl New<'_> {
     /// Returns the access lists: the attesters may read the task, and only this client may take it.
     fn access(&self) -> Access {
-        let mut read = self.queue.access().read.clone();
-        if let Some(read) = &mut read {
-            let attesters = self.task.roster.attesters.iter();
-            let missing: Vec<_> = attesters
-                .filter(|attester| !read.contains(attester))
-                .collect();
-            read.extend(missing);
-        }
+        let read = self.queue.readers_with(Some(&self.task.roster.attesters));
         let take = Some(vec![self.queue.me()]);
         Access { read, take }
     }

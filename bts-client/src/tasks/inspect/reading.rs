@@ -172,7 +172,12 @@ async fn saves_all(queue: &Queue, found: &Found) -> Result<bool, Error> {
     let Some((pushed, wanted)) = if_usable(lists.await)? else {
         return Ok(false);
     };
-    let is_wanted = |one: &Return| wanted.iter().any(|other| other.pattern == one.pattern);
+    let is_wanted = |one: &Return| {
+        wanted
+            .returns
+            .iter()
+            .any(|other| other.pattern == one.pattern)
+    };
     Ok(pushed.iter().flat_map(|list| &list.returns).all(is_wanted))
 }
 

@@ -328,6 +328,31 @@ pub(super) fn is_executable(metadata: &Metadata) -> bool {
     };
 }
 
+/// Returns whether only the owner may read a file.
+pub(crate) fn is_private(metadata: &Metadata) -> bool {
+    #[cfg(unix)]
+    return std::os::unix::fs::MetadataExt::mode(metadata) & 0o044 == 0;
+    #[cfg(not(unix))]
+    return {
+        let _ = metadata;
+        false
+    };
+}
+
+/// Removes all permissions of other users.
+pub(crate) fn make_private(path: &Path) -> io::Result<()> {
+    #[cfg(unix)]
+    {
+        use std::os::unix::fs::PermissionsExt;
+        let file = File::open(path)?;
+        let mode = file.metadata()?.permissions().mode();
+        file.set_permissions(fs::Permissions::from_mode(mode & 0o700))?;
+        file.sync_all()?;
+    }
+    let _ = path;
+    Ok(())
+}
+
 /// Sets the execute permission wherever the read permission is set, or clears all execute bits.
 pub(super) fn set_executable(file: &File, wanted: bool) -> io::Result<()> {
     #[cfg(unix)]

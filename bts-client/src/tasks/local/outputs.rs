@@ -61,6 +61,8 @@ pub(crate) struct OutputTree {
     /// Keyed by the name within the output. The empty name is the output itself. An empty map means
     /// that the path must not exist.
     pub(crate) files: BTreeMap<PathBuf, Content>,
+    /// Whether all files are private, and not only those that their program made private.
+    pub(crate) is_private: bool,
 }
 
 #[derive(Debug)]
@@ -119,6 +121,8 @@ pub(crate) struct Staged {
     saver: Saver,
     /// The final path, the contents and the staging path of each output.
     outputs: Vec<(PathBuf, Tree, PathBuf)>,
+    /// The staging paths of the files that only their owner may read.
+    private: Vec<PathBuf>,
     /// Keyed by the parent directory of the outputs.
     scratches: BTreeMap<PathBuf, ScratchDirectory>,
 }
@@ -178,6 +182,7 @@ impl Saver {
         let mut staged = Staged {
             saver: self.clone(),
             outputs: Vec::new(),
+            private: Vec::new(),
             scratches: BTreeMap::new(),
         };
         let mut lacking = Vec::new();
@@ -237,6 +242,9 @@ impl Staged {
                 changes.push((path, new, place));
             }
         }
+        for place in &self.private {
+            disk::make_private(place).map_err(SaveError::writing(place))?;
+        }
         for (path, new, _) in &changes {
             let both = output_index.get(path).iter().cloned().chain(new.digest());
             output_index.set(path, both.collect());
@@ -293,6 +301,13 @@ impl Staged {
         let root = PathBuf::from(self.outputs.len().to_string());
         for (within, content) in output.files {
             let place = join(&root, &within);
+            let older = join(&output.path, &within).symlink_metadata();
+            if output.is_private
+                || matches!(&content, Content::Stored(_, packed) if packed.is_shared)
+                || older.is_ok_and(|older| disk::is_private(&older))
+            {
+                self.private.push(scratch.path().join(&place));
+            }
             match content {
                 Content::Bytes(bytes) => {
                     let mut file = directory.create_file(&place)?;
@@ -565,6 +580,7 @@ mod tests {
     fn output(path: &Path, files: &Files) -> OutputTree {
         let content = |(name, byte): (&&str, &u8)| (name.into(), Content::Bytes(vec![*byte]));
         OutputTree {
+            is_private: false,
             path: path.into(),
             files: files.iter().map(content).collect(),
         }

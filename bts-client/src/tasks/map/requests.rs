@@ -304,6 +304,6 @@ async fn is_same(queue: &Queue, stored: &Stored, packed: &Task) -> Result<bool, 
     let has_same_files = then.zip(now).is_some_and(|(then, now)| {
         changed_files(then.manifest.as_ref(), now.manifest.as_ref()).is_empty()
     });
-    let has_same_lists = stored.access.is_equivalent(queue.access());
+    let has_same_lists = stored.access.serves_for(&queue.access());
     Ok(has_same_files && has_same_lists && task.terms.recipe == packed.terms.recipe)
 }

@@ -199,7 +199,7 @@ impl Job {
         };
         match task.previous.state {
             TaskState::Done => now.take.is_some() && !task.finisher.as_ref().is_some_and(is_named),
-            _ if self.is_own() => !then.is_equivalent(now),
+            _ if self.is_own() => !then.serves_for(&now),
             _ => {
                 now.take.is_some()
                     && !then

@@ -119,7 +119,10 @@ async fn mark(queue: &Queue, mut stored: Stored) -> Result<Marked, Error> {
             queue.remove_latch(&awaited).await?;
             Marked::Done
         }
-        TaskState::Failed | TaskState::Cancelled => Marked::Failed(awaited),
+        TaskState::Failed | TaskState::Cancelled => {
+            queue.update_latches(stored).await?;
+            Marked::Failed(awaited)
+        }
         _ => Marked::Unfinished(awaited),
     })
 }

@@ -193,7 +193,7 @@ async fn references(
         references.insert(*hash, reference.clone());
         new.push((stored, reference));
     }
-    let readers = entries.options.access.read.clone();
+    let readers = queue.access().read;
     let uploads = large::upload(entries, sources, readers).await?;
     let files = large::attach_all(uploads, &heartbeat.at(u64::MAX)).await?;
     for ((mut stored, reference), file) in new.into_iter().zip(files) {

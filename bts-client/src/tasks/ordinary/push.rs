@@ -70,7 +70,7 @@ pub(crate) async fn compare(
 ) -> Result<Comparison, Error> {
     let different = |why: &str| Ok(Comparison::Different(why.into()));
     let older = &stored.task;
-    if !stored.access.is_equivalent(queue.access()) {
+    if !stored.access.serves_for(&queue.access()) {
         return different("the task has other workers or readers");
     }
     // A task without named workers is identified by its id alone, regardless of its input.
@@ -109,8 +109,8 @@ async fn write_as(
         (&mut task.input, INPUT_BYTES_MAX),
         (&mut task.dependencies, DEPENDENCIES_BYTES_MAX),
     ];
-    let uploads = queue.upload(files, fields, access).await?;
-    let draft = queue.draft(task, access.clone(), content_of);
+    let uploads = queue.upload(files, fields, &access).await?;
+    let draft = queue.draft(task, access, content_of);
     large::write_task(queue.entries(), draft, uploads).await
 }
 
@@ -138,7 +138,7 @@ impl Candidate for Ordinary<'_> {
         let proposal = write_as(queue, task.clone(), files, Task::proposal).await?;
         let group = task.terms.group.as_ref();
         queue
-            .bind(&task.id, &proposal, queue.access(), group, FIELDS)
+            .bind(&task.id, &proposal, &queue.access(), group, FIELDS)
             .await?;
         Ok(proposal)
     }

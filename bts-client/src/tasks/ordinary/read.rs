@@ -172,6 +172,9 @@ pub(crate) async fn change(
             Applied::Removed => return Ok(Some(true)),
             Applied::Replaced => {
                 queue.announce(&mut stored).await?;
+                if let Event::Retry(_) = event {
+                    queue.update_latches(stored).await?;
+                }
                 return Ok(Some(true));
             }
             Applied::Stale => {}

@@ -63,7 +63,8 @@ pub(crate) struct ManifestEntry {
     pub(crate) is_executable: bool,
     /// The modification time, in Unix nanoseconds. `None` for the files of a checked task.
     pub(crate) modified_ns: Option<u64>,
-    /// Whether other tasks use the same file, so that a worker should cache it.
+    /// Whether other tasks use the same input file, so that a worker should cache it. In an output,
+    /// whether only its owner could read the file.
     pub(crate) is_shared: bool,
 }
 

@@ -12,6 +12,7 @@ use super::directories::{Names, text_of_log};
 use crate::error::{Error, Unusable};
 use crate::tasks::checked::{Stance, Tally, Vote};
 use crate::tasks::inspect::logs::{self, LogPart};
+use crate::tasks::local::disk;
 use crate::tasks::local::files::Files;
 use crate::tasks::store::Queue;
 use crate::tasks::store::unpack::bytes_in;
@@ -35,7 +36,12 @@ pub(crate) async fn save(
     root: &Path,
 ) -> Result<Vec<SavedAnswer>, Error> {
     let created = root.to_owned();
-    queue.on_disk(move |_| create_empty(&created)).await?;
+    let create = move |_: &Files| {
+        create_empty(&created)?;
+        // The answers are encrypted for the submitter, and may stem from private files.
+        disk::make_private(&created).map_err(Error::file("write", &created))
+    };
+    queue.on_disk(create).await?;
     let log = logs::read(queue.clone(), tally.clone().into(), false).await?;
     let log: Vec<LogPart> = log.try_collect().await?;
     let mut names = Names::default();

@@ -102,7 +102,10 @@ async fn save_partial_output(queue: &Queue, failed: &Found) -> Result<Result<boo
             }
             let input = (task.terms.form, &task.input);
             let mut wanted = queue.wanted_files(&stored.version, input).await?;
-            wanted.iter_mut().for_each(|one| one.need = Need::Optional);
+            wanted
+                .returns
+                .iter_mut()
+                .for_each(|one| one.need = Need::Optional);
             queue.unpack(left, &wanted).await
         };
         if let Some(saved) = if_usable(saving.await)? {
@@ -113,7 +116,14 @@ async fn save_partial_output(queue: &Queue, failed: &Found) -> Result<Result<boo
         value: "".into(),
         manifest: None,
     };
-    let saved = queue.unpack(nothing, &[]).await;
+    let saved = async {
+        let (entry, terms, input) = failed.as_pushed();
+        let wanted = if_usable(queue.wanted_files(entry, (terms.form, input)).await)?;
+        let mut wanted = wanted.unwrap_or_default();
+        wanted.returns.clear();
+        queue.unpack(nothing, &wanted).await
+    };
+    let saved = saved.await;
     let saved = saved.map_err(|unusable: Unusable| unusable.into_error(Error::invalid("task")))?;
     Ok(saved.map(|_| false))
 }
@@ -123,9 +133,11 @@ async fn save_partial_output(queue: &Queue, failed: &Found) -> Result<Result<boo
 fn remove_failure(path: PathBuf) {
     let files = BTreeMap::new();
     if path.exists() {
-        let _ = Files::default()
-            .saver()
-            .save(vec![OutputTree { path, files }]);
+        let _ = Files::default().saver().save(vec![OutputTree {
+            path,
+            files,
+            is_private: false,
+        }]);
     }
 }
 

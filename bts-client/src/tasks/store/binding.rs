@@ -115,6 +115,7 @@ impl Queue {
             },
             ttl: Some(Duration::ZERO),
             parent: Some(proposal.at(u64::MAX)),
+            ..WriteOptions::default()
         };
         let binding = Tuple(vec![
             BINDING.into(),

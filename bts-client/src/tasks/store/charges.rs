@@ -51,6 +51,7 @@ pub(crate) async fn write(
         },
         ttl: Some(Duration::ZERO),
         parent: Some(claimed.version.at(u64::MAX)),
+        ..WriteOptions::default()
     };
     queue.entries().write(options.apply(Tuple(fields))).await
 }

@@ -75,9 +75,10 @@ pub(crate) async fn write(
     keep: Duration,
 ) -> Result<(), Error> {
     let options = WriteOptions {
-        access: queue.entries().options.access.clone(),
+        access: queue.access(),
         ttl: Some(keep),
         parent: last.map(|entry| entry.at(u64::MAX)),
+        ..WriteOptions::default()
     };
     let mut ids = Field::Text(ids.iter().flat_map(|id| [*id, "\n"]).collect());
     let upload = queue.upload(&[], [(&mut ids, INPUT_BYTES_MAX)], &options.access);

@@ -4,12 +4,13 @@
 //! replicas wake the task. The parent cannot be the dependency itself, because each claim renewal
 //! replaces the dependency, and the result may be removed before the dependant reads it. A push
 //! therefore writes a *latch* for each unfinished dependency, and marks the dependency as awaited.
-//! Only three events change a latch:
+//! Only four events change a latch:
 //!
 //! - The dependency succeeds. Its worker stores the proof of success in the latch, which then
 //!   outlives the dependency.
-//! - The dependency fails or is cancelled. The latch is rewritten unchanged, and the new version
-//!   wakes the dependants.
+//! - The dependency fails or is cancelled. The latch is rewritten, and the new version wakes the
+//!   dependants. Its rank tells the outcome to workers that may not read the dependency.
+//! - A dependency with a read list is retried. The latch loses that rank.
 //! - The dependency is removed before it succeeds. The latch expires.
 //!
 //! An awaited task is kept until its latches are updated. If the client that finished the task
@@ -19,6 +20,7 @@ use bts_core::codec;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::{PublicKey, VersionId};
 use bts_core::message::FoundVersion;
+use bts_core::rank::Rank;
 use bts_core::template::{Pattern, Template};
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
@@ -30,7 +32,7 @@ use crate::error::{Error, if_usable};
 use crate::large::reference::bytes_of;
 use crate::runtime::calls;
 use crate::tasks::record::tuple::{expiring_after, expiring_with, parent_of};
-use crate::tasks::record::{Event, TaskState};
+use crate::tasks::record::{Event, Notice, TaskState};
 use crate::tuple::{Field, Tuple};
 
 /// The first field of a latch. The queue, the digest of the dependency, and its proof or `false`
@@ -39,6 +41,7 @@ pub(crate) const LATCH: &str = "task latch";
 pub(crate) const FIELDS: usize = 4;
 const DIGEST: usize = 2;
 const PROOF: usize = 3;
+const FAILED: Rank = Rank { tier: 1, place: 0 };
 /// How long a latch is kept after its dependency succeeded, unless its only dependant succeeds
 /// first.
 const KEEP_MS: u64 = 7 * 24 * 3_600_000;
@@ -140,11 +143,13 @@ impl Queue {
     /// Reads the status of a dependency. If the dependency names its workers, a named worker must
     /// have signed the success.
     pub(crate) async fn progress_of(&self, awaited: &Awaited) -> Result<Progress, Error> {
-        let judge = |latch: &FoundVersion, proof: Option<Proof>| {
+        let judge = |latch: &FoundVersion, proof: Option<Proof>, author: Option<PublicKey>| {
             let list = latch.attributes.as_ref().and_then(|all| all.take.as_ref());
             let workers = list.filter(|list| Some(hash(list)) == awaited.workers);
-            let is_named =
-                |signer| self.admits(signer) && workers.is_some_and(|all| all.contains(&signer));
+            let is_named = |signer| {
+                (author == Some(signer) || self.admits(signer))
+                    && workers.is_some_and(|all| all.contains(&signer))
+            };
             let is_signed = || {
                 proof
                     .and_then(|proof| proof.signer(awaited.digest))
@@ -156,31 +161,32 @@ impl Queue {
                 Progress::Failed("is not signed by one of its workers")
             }
         };
-        // A successful dependency may be removed between the two reads, but only after its latch
-        // has the proof.
-        for _ in 0..2 {
-            let Some(latch) = self.latch_of(awaited).await? else {
-                break;
-            };
-            if let Field::Bytes(proof) = &latch.tuple.0[PROOF] {
-                return Ok(judge(&latch, codec::decode_payload(proof).ok()));
-            }
-            let Some(entry) = parent_of(&latch) else {
-                break;
-            };
-            let current = self.current(entry).await?.map(|stored| stored.task);
-            let Some(task) = current.filter(|task| self.digest_of(entry, task) == awaited.digest)
-            else {
-                continue;
-            };
-            return Ok(match task.state() {
-                TaskState::Done => judge(&latch, Some(Proof::of(&task))),
-                TaskState::Failed => Progress::Failed("failed"),
-                TaskState::Cancelled => Progress::Failed("was cancelled"),
-                _ => Progress::Unfinished(latch.id),
-            });
+        let Some(latch) = self.latch_of(awaited).await? else {
+            return Ok(Progress::Failed("was removed before it succeeded"));
+        };
+        if let Field::Bytes(proof) = &latch.tuple.0[PROOF] {
+            return Ok(judge(
+                &latch,
+                codec::decode_payload(proof).ok(),
+                latch.author(),
+            ));
         }
-        Ok(Progress::Failed("was removed before it succeeded"))
+        let Some(entry) = parent_of(&latch) else {
+            return Ok(Progress::Failed("was removed before it succeeded"));
+        };
+        let current = self.current(entry).await?;
+        let author = current.as_ref().and_then(|stored| stored.author);
+        let current = current.map(|stored| stored.task);
+        let task = current.filter(|task| self.digest_of(entry, task) == awaited.digest);
+        let rank = latch.attributes.as_ref().and_then(|all| all.rank);
+        Ok(match task.map(|task| (task.state(), task)) {
+            Some((TaskState::Done, task)) => judge(&latch, Some(Proof::of(&task)), author),
+            Some((TaskState::Failed, _)) => Progress::Failed("failed"),
+            Some((TaskState::Cancelled, _)) => Progress::Failed("was cancelled"),
+            None if rank == Some(FAILED) => Progress::Failed("failed or was cancelled"),
+            // The dependency is unfinished, private, or removed. In each case, the latch will change.
+            _ => Progress::Unfinished(latch.id),
+        })
     }
 
     /// Notifies the dependants of a finished task, unless they were already notified. Records the
@@ -189,14 +195,32 @@ impl Queue {
         if !ended.task.owes_notice() {
             return Ok(Applied::Impossible);
         }
+        self.tell_all(ended).await?;
+        self.apply(ended, &Event::Announced).await
+    }
+
+    /// Brings the latches of a private task up to date, outside of an announcement.
+    pub(crate) async fn update_latches(&self, mut task: Stored) -> Result<(), Error> {
+        while task.access.read.is_some() && task.task.history.notice != Notice::Unneeded {
+            self.tell_all(&task).await?;
+            // This client may have overwritten a later announcement.
+            let has_failed = task.task.failure_reason().is_some();
+            match self.current(&task.version).await? {
+                Some(later) if later.task.failure_reason().is_some() != has_failed => task = later,
+                _ => break,
+            }
+        }
+        Ok(())
+    }
+
+    async fn tell_all(&self, ended: &Stored) -> Result<(), Error> {
         let digest = self.digest_of(&ended.version, &ended.task);
         let mut template = self.latches();
         template.patterns[DIGEST] = Pattern::Exact(Field::Bytes(digest.0.into()));
         template.patterns[PROOF] = Pattern::Exact(false.into());
         let tell = |latch| self.tell(latch, ended);
         let latches = self.entries().list(template);
-        Box::pin(latches.try_for_each_concurrent(CONCURRENT, tell)).await?;
-        self.apply(ended, &Event::Announced).await
+        Box::pin(latches.try_for_each_concurrent(CONCURRENT, tell)).await
     }
 
     async fn tell(&self, mut latch: FoundVersion, ended: &Stored) -> Result<(), Error> {
@@ -207,6 +231,7 @@ impl Queue {
             let mut attributes = Attributes {
                 take: ended.access.take.clone(),
                 expiry: Some(expiring_with(&entry)),
+                rank: ended.task.failure_reason().map(|_| FAILED),
                 ..Attributes::default()
             };
             if is_done {

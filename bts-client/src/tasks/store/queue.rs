@@ -1,5 +1,6 @@
 //! Reads tasks, and applies state transitions to them with compare-and-swap.
 
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -170,8 +171,25 @@ impl Queue {
     }
 
     /// Returns the access lists of new tasks.
-    pub(crate) fn access(&self) -> &Access {
-        &self.entries().options.access
+    pub(crate) fn access(&self) -> Access {
+        let take = self.entries().options.access.take.clone();
+        let read = self.readers_with(take.as_deref());
+        Access { read, take }
+    }
+
+    /// Returns the read list of a new task. A task that names its workers is private to them.
+    pub(crate) fn readers_with(&self, workers: Option<&[PublicKey]>) -> Option<Vec<PublicKey>> {
+        let options = &self.entries().options;
+        let chosen = options.access.read.as_ref();
+        if chosen.is_none() && (options.unlisted.read || workers.is_none()) {
+            return None;
+        }
+        let all = chosen
+            .into_iter()
+            .flatten()
+            .chain(workers.unwrap_or_default());
+        let all: BTreeSet<_> = all.copied().chain([self.me()]).collect();
+        Some(all.into_iter().collect())
     }
 
     /// Sleeps without using a timer of the caller's runtime, which may shut down first.

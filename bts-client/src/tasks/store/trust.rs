@@ -196,7 +196,11 @@ impl Queue {
     /// [`verify`](Self::verify) cannot check this, because workers would then remove the tasks of
     /// an excluded worker as invalid.
     pub(crate) fn check_finisher(&self, finished: &Stored) -> Result<(), String> {
-        let mut finisher = finished.finisher.iter();
+        // The replicas have stored this version while its author was admitted.
+        let mut finisher = finished
+            .finisher
+            .iter()
+            .filter(|key| finished.author != Some(**key));
         finisher.try_for_each(|finisher| self.check_admitted("the outcome", *finisher))
     }
 

@@ -14,7 +14,7 @@ use crate::error::failed::{Failed, FailureReason};
 use crate::error::{Error, Unusable};
 use crate::large::reference::bytes_of;
 use crate::large::transfer::{self, DownloadError};
-use crate::tasks::local::disk::{Confined, write_attributes};
+use crate::tasks::local::disk::{self, Confined, write_attributes};
 use crate::tasks::local::files::{Files, ResultDirectory, Saving};
 use crate::tasks::local::outputs::{Content, MissingFile, OutputTree, SaveError};
 use crate::tasks::record::Form;
@@ -26,6 +26,14 @@ use crate::value::untyped;
 
 /// A file of a bundle.
 type BundleFile<'a> = (&'a FileName, &'a Manifest, &'a ManifestEntry);
+
+/// The outputs that a reader saves.
+#[derive(Debug, Default)]
+pub(crate) struct Wanted {
+    pub(crate) returns: Vec<Return>,
+    /// Whether only their owner may read them.
+    is_private: bool,
+}
 
 impl Queue {
     pub(crate) fn with_files(&self, files: Files) -> Self {
@@ -50,6 +58,41 @@ impl Queue {
 
     /// Returns the files that this handle wants from the task in this entry.
     pub(crate) async fn wanted_files(
+        &self,
+        entry: &VersionId,
+        input: (Form, &Field),
+    ) -> Result<Wanted, Unusable> {
+        let returns = self.wanted_patterns(entry, input).await?;
+        let saves_any = !returns.is_empty() || matches!(self.files.saving, Saving::Within(_));
+        let is_private = saves_any && self.has_private_input(entry, input).await?;
+        Ok(Wanted {
+            returns,
+            is_private,
+        })
+    }
+
+    /// Returns whether a task may have uploaded a private file. A manifest has no permissions, so
+    /// this is also true if this host lacks one of the files.
+    async fn has_private_input(
+        &self,
+        entry: &VersionId,
+        (form, input): (Form, &Field),
+    ) -> Result<bool, Unusable> {
+        if form != Form::Files {
+            return Ok(false);
+        }
+        let brought = self.input_of(entry, form, input).await?.manifest;
+        let check = move |files: &Files| {
+            let mut names = brought.iter().flat_map(|list| list.files.keys());
+            Ok(names.any(|name| {
+                let metadata = files.path_of(name.as_path()).metadata();
+                !metadata.is_ok_and(|metadata| !disk::is_private(&metadata))
+            }))
+        };
+        Ok(self.on_disk(check).await?)
+    }
+
+    async fn wanted_patterns(
         &self,
         entry: &VersionId,
         input: (Form, &Field),
@@ -89,7 +132,7 @@ impl Queue {
     pub(crate) async fn unpack(
         &self,
         output: Bundle,
-        wanted: &[Return],
+        wanted: &Wanted,
     ) -> Result<Result<Field, Failed>, Unusable> {
         let Bundle { value, manifest } = output;
         let covered = |wanted: &Return| {
@@ -97,8 +140,11 @@ impl Queue {
             let covered = files.filter(|(name, _)| wanted.pattern.covers(name));
             covered.map(|(name, file)| (name.clone(), *file)).collect()
         };
-        let returned: Vec<(&Return, BTreeMap<_, _>)> =
-            wanted.iter().map(|one| (one, covered(one))).collect();
+        let returned: Vec<(&Return, BTreeMap<_, _>)> = wanted
+            .returns
+            .iter()
+            .map(|one| (one, covered(one)))
+            .collect();
         let is_missing = |(wanted, files): &&(&Return, BTreeMap<_, _>)| {
             wanted.need == Need::Required && files.is_empty()
         };
@@ -107,7 +153,7 @@ impl Queue {
                 "it did not return the file {pattern}: `bts tasks show` lists the returned files"
             )));
         }
-        let outputs = match &self.files.saving {
+        let mut outputs: Vec<_> = match &self.files.saving {
             Saving::Within(directory) => {
                 let files = returned.into_iter().flat_map(|(_, files)| files);
                 vec![result_directory(directory, &value, files)]
@@ -117,6 +163,9 @@ impl Queue {
                 returned.into_iter().map(output).collect()
             }
         };
+        for output in &mut outputs {
+            output.is_private = wanted.is_private;
+        }
         if outputs.is_empty() {
             return Ok(Ok(value));
         }
@@ -191,6 +240,7 @@ impl Queue {
         OutputTree {
             path: self.files.path_of(&base),
             files: files.into_iter().map(within).collect(),
+            is_private: false,
         }
     }
 
@@ -289,6 +339,7 @@ fn result_directory(
     OutputTree {
         path: directory.path.clone(),
         files,
+        is_private: false,
     }
 }
 

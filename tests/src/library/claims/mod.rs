@@ -110,7 +110,7 @@ async fn play(program: Program, role: Role) {
         let key = if let Role::Founder = role {
             let members = lists(lab).read.unwrap_or_default();
             let layout = [Protection::Open; 2];
-            space.create_sealing_key(&layout, &members).await
+            space.raw().create_sealing_key(&layout, &members).await
         } else {
             space.load_sealing_key(lab.key_of("alice")).await
         };

@@ -32,7 +32,10 @@ pub(super) async fn run(lab: &Arc<Lab>) {
         let space = program.space.without_timeout();
         match kind {
             0 if program.lab.plan.claims.is_sealed => {
-                let key = space.create_sealing_key(&[Protection::Open], &[]).await?;
+                let key = space
+                    .raw()
+                    .create_sealing_key(&[Protection::Open], &[])
+                    .await?;
                 drop_claims(&program.lab, &space.sealed(&key)).await
             }
             0 => drop_claims(&program.lab, &space).await,

@@ -28,7 +28,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 async fn claim(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let work: ClaimTuple = parse(&body)?;
     // The timeout of the request must not become that of the commit.
-    let space = server.space(&space, None, work.ttl)?;
+    let space = server.writing(&space, None, work.ttl, &work.lists)?;
     let after = work.timeout.map_or(Duration::MAX, |timeout| timeout.0);
     let query = parse_template(&work.template.0)?.with_author();
     let claiming = async {

@@ -68,7 +68,7 @@ async fn list_spaces(State(server): Shared, body: Bytes) -> Answer {
 
 async fn list_keys(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let KeyPrefix { prefix } = parse(&body)?;
-    let keys = server.space(&space, None, None)?.keys(&prefix).await?;
+    let keys = server.space(&space, None)?.keys(&prefix).await?;
     let keys = keys.iter().map(|key| lists::key_view(&server.client, key));
     answer(Keys {
         keys: keys.collect(),
@@ -77,7 +77,7 @@ async fn list_keys(State(server): Shared, Path(space): Path<String>, body: Bytes
 
 async fn watch_keys(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let KeyPrefix { prefix } = parse(&body)?;
-    let space = server.space(&space, None, None)?;
+    let space = server.space(&space, None)?;
     let events = space.watch_keys::<Field>(&prefix).await?;
     answer_lines(events.map(move |event| match event {
         Ok(event) => KeyEvents::Event(keys::event_view(&server.client, &event)),
@@ -87,7 +87,7 @@ async fn watch_keys(State(server): Shared, Path(space): Path<String>, body: Byte
 
 async fn list_locks(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
-    let locks = server.space(&space, None, None)?.locks().await?;
+    let locks = server.space(&space, None)?.locks().await?;
     let locks = locks
         .iter()
         .map(|lock| lists::lock_view(&server.client, lock));
@@ -100,9 +100,13 @@ async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> A
     let Out {
         tuple,
         ttl,
+        lists,
         timeout,
     } = parse(&body)?;
-    let (space, tuple) = (server.space(&space, timeout, ttl)?, parse_tuple(&tuple.0)?);
+    let (space, tuple) = (
+        server.writing(&space, timeout, ttl, &lists)?,
+        parse_tuple(&tuple.0)?,
+    );
     unless_sealed(&space, space.out(tuple)).await?;
     answer(Done {})
 }
@@ -114,7 +118,7 @@ async fn find(
     how: Search,
 ) -> Answer {
     let Find { template, timeout } = parse(&body)?;
-    let space = server.space(&space, timeout, None)?;
+    let space = server.space(&space, timeout)?;
     let query = parse_template(&template.0)?.with_author();
     // Nothing may be awaited after a take. A caller that disconnects there would lose the tuple.
     let tuple = match how {
@@ -141,9 +145,10 @@ async fn swap(State(server): Shared, Path(space): Path<String>, body: Bytes, wai
         template,
         tuple,
         ttl,
+        lists,
         timeout,
     } = parse(&body)?;
-    let space = server.space(&space, timeout, ttl)?;
+    let space = server.writing(&space, timeout, ttl, &lists)?;
     let (template, new) = (parse_template(&template.0)?, parse_replacement(&tuple.0)?);
     new.check(template.arity())
         .map_err(|error| Kind::Invalid.because(error))?;
@@ -162,7 +167,7 @@ async fn watch(State(server): Shared, Path(space): Path<String>, body: Bytes) ->
         existing,
         taken,
     } = parse(&body)?;
-    let space = server.space(&space, None, None)?;
+    let space = server.space(&space, None)?;
     let query = parse_template(&template.0)?.with_author();
     let events = space
         .watch_with(
@@ -185,7 +190,7 @@ async fn get_key(
     body: Bytes,
 ) -> Answer {
     let Empty {} = parse(&body)?;
-    let key = server.space(&space, None, None)?.key(&key);
+    let key = server.space(&space, None)?.key(&key);
     let current = key.get_with_author::<Field>().await?;
     let value = current
         .value
@@ -208,9 +213,13 @@ async fn set_key(
         value,
         if_version,
         ttl,
+        lists,
         timeout,
     } = parse(&body)?;
-    let (space, value) = (server.space(&space, timeout, ttl)?, value.parse()?);
+    let (space, value) = (
+        server.writing(&space, timeout, ttl, &lists)?,
+        value.parse()?,
+    );
     let key = space.key(&key);
     let Some(version) = if_version else {
         let version = unless_sealed(&space, key.set(value)).await?;
@@ -230,7 +239,7 @@ async fn delete_key(
     body: Bytes,
 ) -> Answer {
     let Empty {} = parse(&body)?;
-    let key = server.space(&space, None, None)?.key(&key);
+    let key = server.space(&space, None)?.key(&key);
     let deleted = key.delete().await?;
     answer(Deleted { deleted })
 }

@@ -28,7 +28,7 @@ use bts_client::{Client, Space};
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
-use crate::options::Seconds;
+use crate::options::{Lists, Seconds};
 use crate::output::Output;
 use crate::process::signals::Signals;
 use crate::value;
@@ -147,17 +147,23 @@ impl Serve {
 }
 
 impl Server {
-    fn space(
-        &self,
-        name: &str,
-        timeout: Option<Seconds>,
-        ttl: Option<Seconds>,
-    ) -> Result<Space, Problem> {
+    fn space(&self, name: &str, timeout: Option<Seconds>) -> Result<Space, Problem> {
         let space = self.client.space(name)?;
         let mut space = space.with_size_limit(self.size_limit);
         if let Some(timeout) = timeout {
             space = space.with_timeout(timeout.0);
         }
+        Ok(space)
+    }
+
+    fn writing(
+        &self,
+        name: &str,
+        timeout: Option<Seconds>,
+        ttl: Option<Seconds>,
+        lists: &Lists,
+    ) -> Result<Space, Problem> {
+        let space = lists.apply(&self.space(name, timeout)?, |names| self.keys_of(names))?;
         Ok(ttl.map_or_else(|| space.clone(), |ttl| space.with_ttl(ttl.0)))
     }
 }

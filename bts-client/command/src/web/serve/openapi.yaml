@@ -196,7 +196,8 @@ paths:
         default: { $ref: '#/components/responses/Error' }
     delete:
       operationId: clear
-      summary: Remove all tasks, whatever their state
+      summary: Remove this client's tasks, whatever their state
+      requestBody: { $ref: '#/components/requestBodies/Clear' }
       responses:
         '200': { $ref: '#/components/responses/Count' }
         default: { $ref: '#/components/responses/Error' }
@@ -410,6 +411,9 @@ components:
     Map:
       required: true
       content: {"application/json":{"schema":{"$ref":"#/components/schemas/Map"}}}
+    Clear:
+      required: false
+      content: {"application/json":{"schema":{"$ref":"#/components/schemas/Clear"}}}
     Wait:
       required: false
       content: {"application/json":{"schema":{"$ref":"#/components/schemas/Wait"}}}
@@ -540,6 +544,8 @@ components:
         template: {"$ref":"#/components/schemas/Template"}
         lease: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0,"description":"The time until the claim is lost, unless the caller renews it. The default is 60."}
         ttl: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0,"description":"The time until the tuples of the commit expire."}
+        readers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow only these clients and this client to read what is written, or `all`. Each client is a name, a public key or, in the shell, a certificate file. A key has no such list [default: the list of what is replaced, or else all]"}
+        takers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow only these clients and this client to take or replace what is written, or `all` [default: the list of what is replaced, or else all]"}
         timeout: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0,"description":"Includes the wait for a match, which is unlimited by default."}
       required: ["template"]
     Claimed:
@@ -562,6 +568,11 @@ components:
         claim: {"type":"string"}
       required: ["tuple","author","deliveries","claim"]
       description: "A claimed tuple. Deliveries are counted from 1."
+    Clear:
+      type: "object"
+      additionalProperties: false
+      properties:
+        all: {"type":"boolean","description":"Also remove the tasks and the unread results of other clients.","default":false}
     Commit:
       type: "object"
       additionalProperties: false
@@ -716,6 +727,7 @@ components:
         cores: {"type":["integer","null"],"description":"Number of worker slots that each task occupies [default: 1]","minimum":1}
         memory: {"type":["integer","null"],"description":"Bytes that each task requires. Workers do not enforce this","minimum":0}
         workers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow only these clients and this client to run, cancel or remove the tasks. Every reader verifies their signatures. Each client is a name, a public key or, in the shell, a certificate file [default: all clients]"}
+        readers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow these clients, or `all`, to read the tasks, besides this client and the named workers or attesters [default: all if the tasks name none of these, and otherwise nobody else]"}
         attesters: {"type":["array","null"],"items":{"type":"string"},"description":"Run each task on each of these clients, and compare the results. Each attester is a name, a public key or, in the shell, a certificate file","minItems":1,"maxItems":32}
         agree: {"type":["integer","null"],"maximum":32,"minimum":1,"description":"Number of attesters that must deliver identical bytes [default and minimum: a majority]"}
         deadline: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0,"description":"Time after which a task without agreement is disputed [default: 604800, a week]"}
@@ -749,6 +761,8 @@ components:
       properties:
         tuple: {"$ref":"#/components/schemas/Tuple"}
         ttl: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0,"description":"The time until the tuple expires."}
+        readers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow only these clients and this client to read what is written, or `all`. Each client is a name, a public key or, in the shell, a certificate file. A key has no such list [default: the list of what is replaced, or else all]"}
+        takers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow only these clients and this client to take or replace what is written, or `all` [default: the list of what is replaced, or else all]"}
         timeout: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0}
       required: ["tuple"]
     Outcome:
@@ -788,6 +802,7 @@ components:
         cores: {"type":["integer","null"],"description":"Number of worker slots that each task occupies [default: 1]","minimum":1}
         memory: {"type":["integer","null"],"description":"Bytes that each task requires. Workers do not enforce this","minimum":0}
         workers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow only these clients and this client to run, cancel or remove the tasks. Every reader verifies their signatures. Each client is a name, a public key or, in the shell, a certificate file [default: all clients]"}
+        readers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow these clients, or `all`, to read the tasks, besides this client and the named workers or attesters [default: all if the tasks name none of these, and otherwise nobody else]"}
         attesters: {"type":["array","null"],"items":{"type":"string"},"description":"Run each task on each of these clients, and compare the results. Each attester is a name, a public key or, in the shell, a certificate file","minItems":1,"maxItems":32}
         agree: {"type":["integer","null"],"maximum":32,"minimum":1,"description":"Number of attesters that must deliver identical bytes [default and minimum: a majority]"}
         deadline: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0,"description":"Time after which a task without agreement is disputed [default: 604800, a week]"}
@@ -851,6 +866,8 @@ components:
         value: {"$ref":"#/components/schemas/Field"}
         if_version: {"type":["integer","null"],"description":"Fail with `conflict` unless the key has this version.","minimum":0}
         ttl: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0,"description":"The time until the value expires."}
+        readers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow only these clients and this client to read what is written, or `all`. Each client is a name, a public key or, in the shell, a certificate file. A key has no such list [default: the list of what is replaced, or else all]"}
+        takers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow only these clients and this client to take or replace what is written, or `all` [default: the list of what is replaced, or else all]"}
         timeout: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0}
       required: ["value"]
     Space:
@@ -881,6 +898,8 @@ components:
         template: {"$ref":"#/components/schemas/Template"}
         tuple: {"$ref":"#/components/schemas/Replacement"}
         ttl: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0,"description":"The time until the new tuple expires."}
+        readers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow only these clients and this client to read what is written, or `all`. Each client is a name, a public key or, in the shell, a certificate file. A key has no such list [default: the list of what is replaced, or else all]"}
+        takers: {"type":["array","null"],"items":{"type":"string"},"description":"Allow only these clients and this client to take or replace what is written, or `all` [default: the list of what is replaced, or else all]"}
         timeout: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0,"description":"Includes the wait for a match, which is unlimited by default."}
       required: ["template","tuple"]
     Task:

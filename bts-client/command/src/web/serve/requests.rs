@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::options::{Limits, Needs, Retention, Schedule, Seconds, SecondsOrZero, Signers};
+use crate::options::{Limits, Lists, Needs, Retention, Schedule, Seconds, SecondsOrZero, Signers};
 
 /// Derives the parser and the schema of each request. serde still rejects unknown members if a
 /// request flattens a group of options, unless that group flattens another one.
@@ -29,6 +29,8 @@ requests! {
         pub(super) tuple: Tuple,
         /// The time until the tuple expires.
         pub(super) ttl: Option<Seconds>,
+        #[serde(flatten)]
+        pub(super) lists: Lists,
         pub(super) timeout: Option<Seconds>,
     }
 
@@ -43,6 +45,8 @@ requests! {
         pub(super) tuple: Replacement,
         /// The time until the new tuple expires.
         pub(super) ttl: Option<Seconds>,
+        #[serde(flatten)]
+        pub(super) lists: Lists,
         /// Includes the wait for a match, which is unlimited by default.
         pub(super) timeout: Option<Seconds>,
     }
@@ -63,6 +67,8 @@ requests! {
         pub(super) lease: Option<Seconds>,
         /// The time until the tuples of the commit expire.
         pub(super) ttl: Option<Seconds>,
+        #[serde(flatten)]
+        pub(super) lists: Lists,
         /// Includes the wait for a match, which is unlimited by default.
         pub(super) timeout: Option<Seconds>,
     }
@@ -78,6 +84,8 @@ requests! {
         pub(super) if_version: Option<u64>,
         /// The time until the value expires.
         pub(super) ttl: Option<Seconds>,
+        #[serde(flatten)]
+        pub(super) lists: Lists,
         pub(super) timeout: Option<Seconds>,
     }
 
@@ -112,6 +120,12 @@ requests! {
         pub(super) signers: Signers,
         /// Includes the wait for the results, which is unlimited by default.
         pub(super) timeout: Option<Seconds>,
+    }
+
+    pub(super) struct Clear {
+        /// Also remove the tasks and the unread results of other clients.
+        #[serde(default)]
+        pub(super) all: bool,
     }
 
     pub(super) struct Wait {

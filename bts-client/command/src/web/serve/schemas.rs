@@ -43,7 +43,7 @@ fn components() -> String {
         )*};
     }
     add!(bodies, |body| request(&mut read, body), requests:
-        Out Find Swap Watch ClaimTuple Commit Set KeyPrefix Push Map Wait List Results Work Renew
+        Out Find Swap Watch ClaimTuple Commit Set KeyPrefix Push Map Clear Wait List Results Work Renew
         Release Deliver Fail Decline);
     add!(responses, |body| response(&mut written, JSON, body), answers:
         Done Found All Count Key Spaces Keys Locks Version Deleted Queues Workers Pushed Mapped

@@ -18,7 +18,7 @@ use super::answers::{
 };
 use super::data::unless_sealed;
 use super::json::{Answer, Kind, Problem, answer, answer_lines, parse};
-use super::requests::{Empty, List, Map, Push, Results, Wait};
+use super::requests::{Clear, Empty, List, Map, Push, Results, Wait};
 use super::{Server, Shared};
 use crate::options::Seconds;
 use crate::tasks::json;
@@ -70,14 +70,14 @@ pub(super) async fn within<T>(
 
 async fn queues(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
-    let queues = server.space(&space, None, None)?.queues().await?;
+    let queues = server.space(&space, None)?.queues().await?;
     let queues = queues.iter().map(Into::into).collect();
     answer(Queues { queues })
 }
 
 async fn workers(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
-    let workers = server.space(&space, None, None)?.workers().await?;
+    let workers = server.space(&space, None)?.workers().await?;
     let workers = workers.iter().map(Into::into).collect();
     answer(Workers { workers })
 }
@@ -92,8 +92,13 @@ async fn counts(State(server): Shared, Path(names): Path<Names>, body: Bytes) ->
 }
 
 async fn clear(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
-    let count = server.queue(&names, None)?.clear().await?;
+    let Clear { all } = parse(&body)?;
+    let queue = server.queue(&names, None)?;
+    let count = if all {
+        queue.clear_all().await?
+    } else {
+        queue.clear().await?
+    };
     answer(Count { count })
 }
 
@@ -105,7 +110,7 @@ async fn retry_failed(State(server): Shared, Path(names): Path<Names>, body: Byt
 
 async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let push: Push = parse(&body)?;
-    let space = server.space(&names.0, push.timeout, None)?;
+    let space = server.space(&names.0, push.timeout)?;
     let queue = push.limits.apply(space.tasks(&names.1));
     let queue = push.needs.apply(push.retention.apply(queue));
     let queue = push.signers.apply(queue, |names| server.keys_of(names))?;
@@ -119,7 +124,7 @@ async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
 
 async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let map: Map = parse(&body)?;
-    let space = server.space(&names.0, None, None)?;
+    let space = server.space(&names.0, None)?;
     let queue = map.needs.apply(map.limits.apply(space.tasks(&names.1)));
     let queue = map.signers.apply(queue, |names| server.keys_of(names))?;
     let inputs = map.tasks.iter().map(|task| task.parse());
@@ -213,7 +218,7 @@ async fn retry(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
 
 impl Server {
     pub(super) fn queue(&self, names: &Names, timeout: Option<Seconds>) -> Result<Queue, Problem> {
-        Ok(self.space(&names.0, timeout, None)?.tasks(&names.1))
+        Ok(self.space(&names.0, timeout)?.tasks(&names.1))
     }
 
     /// Resolves public keys or names in the cluster file to public keys.

@@ -236,7 +236,10 @@ async fn compare(new: &Site) -> Outcome {
 
 async fn fill_sealed(bob: &Client) -> Outcome {
     let space = bob.space("pay")?;
-    let key = space.create_sealing_key(&[Open, Matchable], &[]).await?;
+    let key = space
+        .raw()
+        .create_sealing_key(&[Open, Matchable], &[])
+        .await?;
     space
         .sealed(&key)
         .out(("salary", "carol", "classified"))

@@ -86,7 +86,7 @@ async fn operations_writer_can_free_what_it_has_given_to_others() -> Outcome {
         .out(("audit", vec![0_u8; 100_000]))
         .await?;
     let lock = space.mutex("m").lock().await?;
-    assert_eq!(space.purge_own().await?, 3);
+    assert_eq!(space.purge_all_own().await?, 3);
     lock.release().await?;
     site.until(
         "alice --space s#files count '(_, _, _, _)' | grep -x 1",
@@ -121,7 +121,7 @@ fn operations_writer_can_free_the_files_of_tasks_that_others_keep() {
         site.expect(&format!("eve --raw swapp '{task}' '{kept}'"), 0, "");
         site.expect("alice purge --mine", 0, "1\n");
         site.expect("alice --space default#files count '(_, _, _, _)'", 0, "0\n");
-        site.expect("eve purge --mine", 0, "1\n");
+        site.expect("eve purge --mine --all", 0, "1\n");
     }
 }
 
@@ -179,15 +179,42 @@ fn operations_ttl_continues_across_changes() {
 }
 
 #[test]
-fn operations_only_the_policy_and_the_client_itself_can_seal_a_space() {
+fn operations_only_the_name_the_policy_and_the_client_itself_can_seal_a_space() {
     let site = Site::with_processes(1, "[policy.spaces.vault]\nsealed = true", "");
     site.expect(
-        "eve key once bts-sealed 1 && eve seal create --fields open alice",
+        "eve key once bts-sealed 1 && eve --raw seal create --fields open alice",
         0,
         "sealed = true",
     );
     site.expect("alice out '(1)'", 0, "");
-    site.expect("alice --space pay seal create --fields open bob && bob --space pay --sealed alice out '(1)'", 0, "");
+    site.expect("alice seal create --fields open", 4, "is not sealed");
+    site.expect(
+        "alice --space a.sealed seal create --fields open bob",
+        0,
+        "",
+    );
+    for search in [
+        "rdp",
+        "inp",
+        "rd",
+        "count",
+        "wait-none",
+        "watch",
+        "remove",
+        "dump",
+        "claims ls",
+    ] {
+        site.expect(
+            &format!("bob --space a.sealed {search} '(_)'"),
+            4,
+            "is sealed",
+        );
+    }
+    // Two founders share the space.
+    let purge = "alice --space a.sealed --sealed alice out '(1)' && eve --space a.sealed seal create --fields open >/dev/null 2>&1 &&
+        eve --space a.sealed --sealed eve purge '(_)' && bob --space a.sealed --sealed alice count '(_)'";
+    site.expect(purge, 0, "0\n1\n");
+    site.expect("alice --space pay --raw seal create --fields open bob && bob --space pay --sealed alice out '(1)'", 0, "");
     let writes = [
         "out '(1)'",
         "swapp '(_)' '(1)'",
@@ -196,7 +223,12 @@ fn operations_only_the_policy_and_the_client_itself_can_seal_a_space() {
         "tasks push q",
         "hold '(1)' -- true",
     ];
-    for client in ["alice --space pay", "bob --space pay", "eve --space vault"] {
+    for client in [
+        "alice --space pay",
+        "bob --space pay",
+        "eve --space vault",
+        "ann --space a.sealed",
+    ] {
         for write in writes {
             site.expect(&format!("echo 1 | {client} {write}"), 4, "is sealed");
         }
@@ -221,6 +253,7 @@ async fn operations_others_cannot_write_the_logs_of_a_sealing_key() -> Outcome {
     let (alice, eve) = (site.client("alice").await, site.client("eve").await);
     let key = alice
         .space("pay")?
+        .raw()
         .create_sealing_key(&[], &[eve.public_key()])
         .await?;
     key.replace(&[], &[eve.public_key()]).await?;

@@ -1,5 +1,6 @@
 //! Signed tasks of clients that operators exclude, and the workers of dependencies and jobs.
 
+use std::assert_matches;
 use std::time::Duration;
 
 use bts_client::tasks::{self, Check, Push};
@@ -43,16 +44,27 @@ async fn signatures_of_an_excluded_client_count_for_nothing() -> Outcome {
             declined = tokio::time::timeout(Duration::from_secs(120), declined) => declined?,
         }
     }
-    assert!(voted.wait().await.is_err());
-    let error = answered.wait().await.expect_err("eve has signed it");
-    assert!(error.to_string().contains("does not admit"), "{error}");
+    assert_eq!((voted.wait().await?, answered.wait().await?), (4, 1));
+    site.expect(
+        &format!("ann cluster change --drop client/{}", eve.public_key()),
+        0,
+        "done",
+    );
+    assert_matches!(
+        answered.wait().await,
+        Err(bts_client::Error::TaskGone { .. })
+    );
     Ok(())
 }
 
 #[test]
 fn only_workers_that_the_submitter_names_finish_a_dependency() {
     let site = Site::with_processes(1, "", "");
-    site.expect("echo test | alice tasks push q --id a --workers ann", 0, "");
+    site.expect(
+        "echo test | alice tasks push q --id a --workers ann --readers all",
+        0,
+        "",
+    );
     site.expect(
         "echo deploy | alice tasks push q --id b --after a --workers bob",
         0,
