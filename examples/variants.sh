@@ -37,4 +37,4 @@ echo "== both runs have found the same $(grep -cv '^#' spread/variants.vcf) vari
 cd spread
 grep -E '^"(small|medium|large)" =' ../cluster.toml >attesters.toml
 receipt=.snakemake/bts/receipts/variants.vcf
-bts receipt verify $receipt.json --task "$(cat $receipt.task)" --return variants.vcf --attesters attesters.toml
+bts receipt verify $receipt.json --task "$(cat $receipt.task)" --return variants.vcf --attesters attesters.toml --queue snakemake

@@ -490,8 +490,8 @@ class Space:
         overwrite: let an output replace anything except a directory that BTS did not save. By default, an output replaces only what
             BTS saved under its name, if that is unchanged. Otherwise the task fails with the reason "file_exists".
         command: identifies the code of the workers, for example by a version. Only workers with the same `command` run the tasks of
-            a job, and a resume checks that it is unchanged.
-        program: the local file of the program. A resume checks that its bytes are unchanged. Workers do not check it.
+            a map, and a resume checks that it is unchanged.
+        program: the local file of the program. Its bytes are compared in the same way.
 
         Raises:
             ValueError: a setting is out of range, or a name in `workers`, `trust` or `attesters` is not in the cluster file.
@@ -772,7 +772,8 @@ class Queue:
     ) -> Handle:
         """Add a task, and return its handle.
 
-        id: deduplicates pushes. While the queue has a task with this id, even a finished task, the push adds nothing.
+        id: deduplicates pushes. While the queue has a task with this id, even a finished task, the push adds nothing. It fails if
+            that task has another input or other files.
         delay: the seconds before the task may start.
         priority: workers take tasks by priority, and then roughly the oldest first.
         after: the dependencies: tasks of this queue that must succeed first, as handles or ids. If one fails, this task fails too.
@@ -782,8 +783,7 @@ class Queue:
 
         Raises:
             ValueError: `delay`, `priority`, `cores` or `memory` is invalid.
-            MalformedError: the name of the queue, the id, a file name or a dependency is invalid. With `workers` or `attesters`, also if a
-                different task has the id.
+            MalformedError: the name of the queue, the id, a file name or a dependency is invalid, or a different task has the id.
             TaskGoneError: a task in `after` is not in the queue.
             LeaseLostError: the queue is `ephemeral`, and its tasks have expired.
             bts.Error: as for any write. A retry is always safe only with an `id`.
@@ -816,8 +816,7 @@ class Queue:
             it starts. Results stay until a week after they are read, unless `keep_results` is set. The cluster deletes output files once this client
             has saved them.
         resume: if the job exists, reuse its successful results, and run the other inputs. `Map.plan` has the numbers. A resume
-            detects changes only in the queue's `command`, `program` and `files`, not in the workers' function or in other files
-            that it reads.
+            compares the queue's `command`, `program` and `files`.
         keep_done: reuse successful results even if `command`, `program` or `files` changed.
 
         Raises:

@@ -25,6 +25,8 @@ def verify(
     *,
     attesters: Mapping[str, str],
     agree: int | None = None,
+    queue: str | None = None,
+    any_queue: bool = False,
     task: Field,
     output: Field | None = None,
     files: Iterable[FilePath] = (),
@@ -37,8 +39,9 @@ def verify(
     attesters: the name and the public key of each attester, in hexadecimal.
     agree: how many attesters must have signed. The default and the minimum is a majority.
     files, returns, directory: the input and output files of the task, as for `Space.queue`.
-    scope: the `queue`, `id`, `submitter`, `space` or `cluster` that the receipt must name. This matters because attesters may run
-        other programs for other queues.
+    queue: the queue of the task, which is required because attesters may run other programs for other queues.
+    any_queue: accept a receipt of any queue instead.
+    scope: the `id`, `submitter`, `space` or `cluster` that the receipt must name.
 
     Without `output`, only the files in `returns` are verified, which may be a subset of the task's output files. The input files
     are then verified only if `files` is not empty.
@@ -47,8 +50,11 @@ def verify(
 
     Raises:
         ReceiptError: the receipt does not prove the output.
-        ValueError: a key in `attesters` is not a public key in hexadecimal, or `scope` is invalid.
+        ValueError: a key in `attesters` is not a public key in hexadecimal, `scope` is invalid, or not exactly one of `queue` and
+            `any_queue` is set.
     """
+    if any_queue != (queue is None):
+        raise ValueError("name the queue of the task with queue=, or else accept any with any_queue=True")
     receipt = receipt.encode() if isinstance(receipt, str) else receipt
-    signers = _native.verify(receipt, list(attesters.values()), agree, task, output, json.dumps(scope), **file_names(files, returns, directory))
+    signers = _native.verify(receipt, list(attesters.values()), agree, task, output, json.dumps({**scope, "queue": queue}), **file_names(files, returns, directory))
     return [name for name, key in attesters.items() if key in signers]

@@ -1,12 +1,15 @@
 """The registry that maps the function names in tasks to functions. Each name refers to one function."""
 
+import contextlib
 import inspect
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from . import _native
 from ._child import Declined
+from ._sources import source_of
 
 
 class Registry:
@@ -15,6 +18,7 @@ class Registry:
     def __init__(self) -> None:
         self.functions: dict[str, Callable[..., Any]] = {}
         self._origins: dict[str, _Origin] = {}
+        self._served: list[_native.Queue] = []
 
     def add(self, function: Callable[..., Any], name: str | None) -> None:
         if not callable(function):
@@ -31,6 +35,31 @@ class Registry:
                     "If a decorator hides the names of your functions, use functools.wraps in it"
                 )
         self.functions[name], self._origins[name] = function, origin
+        # Reads the source now, before somebody edits its file.
+        source_of(function)
+        self.update_workers()
+
+    @contextlib.contextmanager
+    def offering(self, queue: _native.Queue, in_this_process: bool) -> Iterator[None]:
+        """Let the workers of a queue offer the functions. Threads of this process also run the functions that are defined later."""
+        self._offer(queue)
+        if in_this_process:
+            self._served.append(queue)
+        try:
+            yield
+        finally:
+            if in_this_process:
+                self._served.remove(queue)
+
+    def update_workers(self) -> None:
+        for queue in list(self._served):
+            self._offer(queue)
+
+    def _offer(self, queue: _native.Queue) -> None:
+        queue.set_functions([self.version_of(it) for it in list(self.functions)])
+
+    def version_of(self, name: str) -> str:
+        return f"{name}\n{source_of(self.functions[name])}"
 
     def find(self, name: str) -> Callable[..., Any]:
         if name not in self.functions:
@@ -45,7 +74,7 @@ class Registry:
 
     def __getstate__(self) -> dict[str, Any]:
         # Workers get a pickle of the registry, and pickle refuses code objects.
-        return {"functions": self.functions, "_origins": {}}
+        return {"functions": self.functions, "_origins": {}, "_served": []}
 
 
 @dataclass

@@ -147,6 +147,9 @@ class Tasks:
     def map(self, client: Any, function: Any, *iterables: Any, job: str | None = None, resume: bool = False, keep_done: bool = False, return_exceptions: bool = False) -> Any:
         """Iterate over the results like the built-in `map`, while workers run the calls. See `Queue.map`.
 
+        Only workers with the same source of `function`, and of the functions that it names in its module, run the calls. A resume
+        compares these sources too. The `command` of the queue, if any, is compared instead.
+
         Raises:
             LookupError: the function is not registered.
             TypeError: there is no iterable, or `options` has set `id`, `delay`, `priority` or `after`.
@@ -154,8 +157,13 @@ class Tasks:
         """
         if not iterables or self._options:
             raise TypeError(f"map cannot use {', '.join(self._options)}: use push_all" if iterables else "map needs an iterable")
-        calls = map(_functions.tasks_of(self._registry.name_of(function)), zip(*iterables))
-        return self.queue(client).map(calls, job=job, resume=resume, keep_done=keep_done, return_exceptions=return_exceptions)
+        name = self._registry.name_of(function)
+        calls = map(_functions.tasks_of(name), zip(*iterables))
+        queue = self.queue(client)
+        if "command" not in self._settings:
+            self._registry.update_workers()
+            queue._native.set_functions([self._registry.version_of(name)])
+        return queue.map(calls, job=job, resume=resume, keep_done=keep_done, return_exceptions=return_exceptions)
 
     @overload
     def task(self, client: _blocking.Client, id: str) -> _blocking.Handle: ...
@@ -235,9 +243,9 @@ class Tasks:
         children = Threads(runner) if processes == 0 else Processes(runner, mp_context)
         lists = [self._settings.get(setting) for setting in ("workers", "trust", "attesters")]
         names = [name for listed in lists if isinstance(listed, list) for name in listed]
-        with worker_client(config, names, stopper) as client:
+        with worker_client(config, names, stopper) as client, self._registry.offering(queue := self.queue(client)._native, processes == 0):
             slots = 1 if processes == 0 else processes
-            worker = self.queue(client)._native.work(
+            worker = queue.work(
                 slots=slots, memory=memory, until_empty=until_empty, idle_timeout=idle_timeout, grace=grace, claim_ttl=claim_ttl, results_max=results_max, calls_max=max_tasks_per_child
             )
             return Supervisor(worker, children, stopper).run()
@@ -263,9 +271,10 @@ class Tasks:
         """
         runner = _functions.Runner(self._registry.find)
         queue = self.queue(client)
-        return await queue.work(
-            runner, slots=slots, memory=memory, until_empty=until_empty, idle_timeout=idle_timeout, grace=grace, claim_ttl=claim_ttl, results_max=results_max, stopper=stopper
-        )
+        with self._registry.offering(queue._native, True):
+            return await queue.work(
+                runner, slots=slots, memory=memory, until_empty=until_empty, idle_timeout=idle_timeout, grace=grace, claim_ttl=claim_ttl, results_max=results_max, stopper=stopper
+            )
 
 
 def worker_client(config: Config, names: list[str], stopper: Stopper | None = None) -> _blocking.Client:

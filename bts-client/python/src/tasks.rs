@@ -220,6 +220,10 @@ impl Queue {
         })
     }
 
+    fn set_functions(&self, sources: Vec<String>) {
+        self.tasks.set_functions(sources);
+    }
+
     fn task(&self, id: String) -> Handle {
         self.handle(self.tasks.task(id))
     }
@@ -342,14 +346,13 @@ pub(crate) fn verify(
     };
     let keys = attesters.iter().map(key_of).collect::<PyResult<Vec<_>>>()?;
     let files = Keywords(files).files()?;
-    let verify = |receipt: Receipt| match &output {
-        Some(output) => receipt.verify_with_files(&keys, agree, &task.0, &output.0, &files),
-        None => receipt.verify_returned(&keys, agree, &task.0, &files),
-    };
-    let verified = Receipt::from_json(receipt).and_then(verify);
     let scope =
         serde_json::from_str(scope).map_err(|error| PyValueError::new_err(error.to_string()))?;
-    let verified = verified.and_then(|verified| verified.within(&scope));
+    let verify = |receipt: Receipt| match &output {
+        Some(output) => receipt.verify_with_files(&scope, &keys, agree, &task.0, &output.0, &files),
+        None => receipt.verify_returned(&scope, &keys, agree, &task.0, &files),
+    };
+    let verified = Receipt::from_json(receipt).and_then(verify);
     let verified = verified.map_err(|error| Failure::new("ReceiptError", error, Effect::None))?;
     let signers = attesters
         .into_iter()

@@ -33,11 +33,13 @@ def test_receipt_is_verified_by_securesystemslib(space, attesters):
     eventually(lambda: task.info().verdict.names("differed") == ["worker-3"])
     verdict = task.info().verdict
     public_keys = {vote.name: vote.key for vote in verdict.votes}
-    assert bts.verify(verdict.receipt, attesters=public_keys, task="hello", output="HELLO") == ATTESTERS[:2]
+    assert bts.verify(verdict.receipt, attesters=public_keys, queue="q", task="hello", output="HELLO") == ATTESTERS[:2]
+    with pytest.raises(ValueError, match="queue="):
+        bts.verify(verdict.receipt, attesters=public_keys, task="hello", output="HELLO")
     with pytest.raises(bts.ReceiptError, match="type mismatch: the receipt has text, but you gave bytes"):
-        bts.verify(verdict.receipt, attesters=public_keys, task=b"hello", output="HELLO")
+        bts.verify(verdict.receipt, attesters=public_keys, queue="q", task=b"hello", output="HELLO")
     with pytest.raises(bts.ReceiptError, match="output mismatch"):
-        bts.verify(verdict.receipt, attesters=public_keys, task="hello", output="Hello")
+        bts.verify(verdict.receipt, attesters=public_keys, queue="q", task="hello", output="Hello")
     with pytest.raises(bts.ReceiptError, match="queue mismatch"):
         bts.verify(verdict.receipt, attesters=public_keys, task="hello", output="HELLO", id="a", queue="other")
 

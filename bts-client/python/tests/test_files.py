@@ -39,7 +39,7 @@ def test_task_brings_and_returns_files_and_logs(client, tmp_path):
     assert (task.result(), (tmp_path / "a.up").read_text()) == ("", "HELLO")
     assert list(task.logs(follow=True)) == [bts.LogPart("alice", 1, 0, "reading a\n")]
     verdict = task.info().verdict
-    claim = {"attesters": {"alice": verdict.votes[0].key}, "task": "a", "output": "", "directory": tmp_path}
+    claim = {"attesters": {"alice": verdict.votes[0].key}, "queue": "q", "task": "a", "output": "", "directory": tmp_path}
     assert bts.verify(verdict.receipt, files=["a"], returns=["a.up"], **claim) == ["alice"]
     with pytest.raises(bts.ReceiptError, match="returned file"):
         bts.verify(verdict.receipt, files=["a"], **claim)

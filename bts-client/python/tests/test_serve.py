@@ -262,8 +262,9 @@ def test_keys(server):
 
 def test_results_by_id(server):
     queue = "spaces/serve-results/queues/results"
-    pushed = [server.ok(f"{queue}/push", task=task, id="a") for task in [1, 2]]
+    pushed = [server.ok(f"{queue}/push", task=task, id="a") for task in [1, 1]]
     assert pushed == [{"id": "a", "is_new": True}, {"id": "a", "is_new": False}]
+    assert server.error(f"{queue}/push", task=2, id="a") == (400, "invalid")
     assert server.error(f"{queue}/push", task=1, id="../a") == (400, "invalid")
     assert server.times_out("unfinished", f"{queue}/tasks/a/wait")
     assert server.ok(f"{queue}/tasks/a", "DELETE") == {"changed": False}

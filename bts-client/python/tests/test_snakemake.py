@@ -406,9 +406,9 @@ def test_checked_rule_needs_agreement_and_gets_a_receipt(workflow, config, clien
     names = Path(config).with_name("cluster.toml").read_text()
     attesters = {it: tomllib.loads(names)["policy"]["names"][it] for it in ("alice", "producer")}
     receipt, task = (workflow.read(f".snakemake/bts/receipts/same.out.{it}") for it in ("json", "task"))
-    assert bts.verify(receipt, attesters=attesters, task=task, returns=["same.out"], directory=workflow.directory) == ["alice", "producer"]
+    assert bts.verify(receipt, attesters=attesters, queue="far", task=task, returns=["same.out"], directory=workflow.directory) == ["alice", "producer"]
     [archive] = (str(it.relative_to(workflow.directory)) for it in workflow.directory.glob(".snakemake/bts/receipts/*.tar"))
-    assert bts.verify(receipt, attesters=attesters, task=task, files=["in", archive], returns=["same.out"], directory=workflow.directory)
+    assert bts.verify(receipt, attesters=attesters, queue="far", task=task, files=["in", archive], returns=["same.out"], directory=workflow.directory)
     workflow.write({"Snakefile": textwrap.dedent(snakefile) + "localrules: all"})
     assert "names attesters, but runs on this host" in workflow.run("far", "third.out", status=1)
 

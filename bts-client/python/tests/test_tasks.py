@@ -65,7 +65,7 @@ def test_handle_belongs_to_its_push(space):
 def test_handle_shows_cancels_retries_and_removes_its_task(space):
     queue = space.queue("hashes", attempts=1)
     handle = queue.push(b"x", id="a", priority="high")
-    assert handle.is_new and not queue.push(b"y", id="a").is_new
+    assert handle.is_new and not queue.push(b"x", id="a").is_new
     info = handle.info()
     assert (info.id, info.task, info.state, info.priority, info.submitter) == ("a", b"x", "waiting", "high", "alice")
     with pytest.raises(bts.UnfinishedError) as unfinished:
@@ -201,6 +201,23 @@ def test_job_outlives_its_submitter_and_runs_no_input_again(name, script, space)
     assert list(queue.map(range(5), job="night", resume=True)) == [0, -1, -2, -3, -4] and sorted(ran) == [0, 1, 2, 3, 4]
     assert list(queue.map([4, 2], job="night", resume=True)) == [-4, -2]
     assert queue.remove_job("night") == 5 and not queue.info().jobs
+
+
+def test_map_and_resume_compare_the_function_and_its_helpers(client, name, tmp_path):
+    def load(factor):
+        path = tmp_path / f"scale{factor}.py"
+        path.write_text(f"def scale(n):\n    return n * factor()\n\n\ndef factor():\n    return {factor}\n")
+        scope, tasks = {}, bts.Tasks("q", space=name)
+        exec(compile(path.read_text(), path, "exec"), scope)
+        return tasks, tasks.register(scope["scale"])
+
+    (old, old_scale), (new, new_scale) = load(100), load(1)
+    with working(old.work, processes=0):
+        assert list(old.map(client, old_scale, [1], job="night")) == [100]
+        with pytest.raises(bts.MalformedError, match="the program changed"):
+            new.map(client, new_scale, [1, 2], job="night", resume=True)
+        with new.map(client, new_scale, [1, 2], job="night", resume=True, keep_done=True):
+            eventually(lambda: "another version" in str(new.queue(client).pending_reasons()))
 
 
 def test_function_gives_up_or_chooses_the_time_of_its_retry(space):

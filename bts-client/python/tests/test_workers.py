@@ -17,7 +17,7 @@ import bts
 WORKER = """
     import asyncio, bts, ctypes, json, logging, multiprocessing, os, signal, subprocess, sys, time
 
-    tasks = bts.Tasks("q", space=sys.argv[1])
+    tasks = bts.Tasks("q", space=sys.argv[1], command="1")
 
     @tasks.register
     def act(what):
@@ -167,7 +167,7 @@ def test_children_that_cannot_start_cost_no_attempt(push, start, tmp_path):
 
 
 def test_children_are_replaced_after_a_number_of_calls(client, name, start):
-    tasks = bts.Tasks("q", attempts=1, space=name)
+    tasks = bts.Tasks("q", attempts=1, space=name, command="1")
     start(max_tasks_per_child=3)
     pids = list(tasks.map(client, tasks.register(act), ["pid"] * 12))
     assert [pids.count(it) for it in set(pids)] == [3] * 4

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use bts_client::tasks::{Attempt, Check, Files, Push, Receipt, Stance, Tasks};
+use bts_client::tasks::{Attempt, Check, Files, Push, Receipt, Scope, Stance, Tasks};
 use bts_client::{Client, Config, PublicKey};
 use bts_cluster::Cluster;
 use bts_examples::Result;
@@ -141,13 +141,15 @@ async fn rebuild() -> Result {
     drop((workers, cluster));
 
     let receipt = Receipt::from_json(&fs::read("rebuild/login.json")?)?;
-    let verified = receipt.verify_with_files(&attesters, Some(AGREE), "login", "", &files())?;
+    let scope = Scope::of_queue("builds");
+    let verified =
+        receipt.verify_with_files(&scope, &attesters, Some(AGREE), "login", "", &files())?;
     println!(
         "the cluster has stopped; {} attesters have signed the receipt of rebuild/login",
         verified.signers.len()
     );
     println!(
-        "to verify it yourself: cd rebuild; bts receipt verify login.json --attesters attesters.toml --task login --file login.c --return login"
+        "to verify it yourself: cd rebuild; bts receipt verify login.json --attesters attesters.toml --queue builds --task login --file login.c --return login"
     );
     Ok(())
 }

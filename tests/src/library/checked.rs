@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_client::Error;
-use bts_client::tasks::{Check, Push};
+use bts_client::tasks::{Check, Push, Scope};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
@@ -89,7 +89,9 @@ async fn run_one(program: &Program) -> Result<(), Error> {
     match &ended.result {
         Ok(result)
             if receipt.is_none_or(|receipt| {
-                receipt.verify(&attesters, None, &value, result).is_err()
+                receipt
+                    .verify(&Scope::of_queue(CHECKED), &attesters, None, &value, result)
+                    .is_err()
             }) =>
         {
             lab.ledger()

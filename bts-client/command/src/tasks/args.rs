@@ -17,8 +17,10 @@ pub(crate) enum Command {
     /// Run a task for each line of stdin, and print the outputs in input order
     ///
     /// The workers of the queue run the tasks. With a PROGRAM, this command also acts as a worker
-    /// for its own inputs, but not for other tasks of the queue. `map` warns if a worker that runs
-    /// a different command delivers a result, so use a separate queue for each program.
+    /// for its own inputs, but not for other tasks of the queue. Other workers then help only if
+    /// they have the same command line, and the same bytes in the files that it names: a program
+    /// with a path, and each argument that is a file and is not uploaded. --command replaces this
+    /// comparison.
     ///
     /// Empty lines are skipped. Outputs are written to a file or pipe byte for byte.
     ///
@@ -226,7 +228,7 @@ pub(crate) struct MapOptions {
     #[arg(long, value_name = "NAME")]
     pub(super) job: Option<String>,
     /// If the job exists, keep its successful results, and run the other inputs. Fails if the
-    /// command, the program or a --file has changed since an input succeeded
+    /// command, a file that it names, or a --file has changed since an input succeeded
     #[arg(long, requires = "job")]
     pub(super) resume: bool,
     /// Keep successful results even if the command, the program or the files have changed
@@ -252,6 +254,8 @@ pub(crate) struct MapOptions {
     pub(super) limits: Limits,
     #[command(flatten)]
     pub(super) signers: Signers,
+    #[command(flatten)]
+    pub(super) label: Label,
     /// The program and its arguments, after `--`. The input replaces each {}
     #[arg(last = true, value_name = "PROGRAM")]
     pub(super) program: Vec<OsString>,
@@ -322,6 +326,8 @@ pub(crate) struct WorkOptions {
     pub(super) limits: Limits,
     #[command(flatten)]
     pub(super) retention: Retention,
+    #[command(flatten)]
+    pub(super) label: Label,
     /// The program and its arguments, after `--`. The task replaces each {}
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     pub(super) program: Vec<OsString>,
@@ -355,6 +361,15 @@ pub(crate) struct PushOptions {
     pub(super) retention: Retention,
     #[command(flatten)]
     pub(super) signers: Signers,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Label {
+    /// Identify the program by this label, instead of by its command line and files. Only workers
+    /// with the same label help a `map`. Use it for builds for different processors, or if the
+    /// command line names a file that changes
+    #[arg(long, value_name = "LABEL")]
+    pub(super) command: Option<String>,
 }
 
 #[derive(Debug, Args)]

@@ -54,7 +54,6 @@ struct Printer {
     /// For each attester, the number of results that were agreed before it had answered.
     silent: BTreeMap<String, u64>,
     explainer: PendingReporter,
-    has_warned_of_command: bool,
     updated: Instant,
 }
 
@@ -200,12 +199,6 @@ async fn start(
     };
     let plan = map.plan().unwrap_or_default();
     output.message(&summary_of(name, count, plan));
-    if plan.done > 0 {
-        let results = counted(plan.done, "result");
-        output.message(&format!(
-            "keeping {results}; files that workers read by themselves were not compared"
-        ));
-    }
     Ok(map)
 }
 
@@ -301,7 +294,7 @@ fn queue_of(
         .fold(queue, Queue::keep_results);
     let queue = options.needs.apply(queue);
     let queue = if options.null { queue } else { queue.lines() };
-    let queue = super::with_command(queue, &options.program);
+    let queue = super::with_command(queue, &options.label, &options.program);
     let mut files = options.saving.apply(options.files.files());
     // A program on the PATH is not part of the command's fingerprint, but outputs must not
     // overwrite it either.
@@ -332,7 +325,6 @@ impl Printer {
             finished: 0,
             silent: BTreeMap::new(),
             explainer,
-            has_warned_of_command: false,
             updated: Instant::now(),
         }
     }
@@ -424,7 +416,6 @@ impl Printer {
     /// Returns the bytes for stdout. Reports a failure on stderr.
     fn format(&mut self, result: &Result<Field, Failed>) -> Vec<u8> {
         let input = self.inputs.try_recv().expect("each result has an input");
-        self.warn_of_command();
         let id = self.map.task_id().map(|id| format!(" (task {id})"));
         if let Err(failed) = result {
             self.failed += 1;
@@ -451,18 +442,6 @@ impl Printer {
             self.output.message(&message);
         }
         results::printed(&self.output, ("task", &input), result, verdict)
-    }
-
-    fn warn_of_command(&mut self) {
-        if !self.has_warned_of_command
-            && let Some(worker) = self.map.unexpected_worker()
-        {
-            let warning = format!(
-                "warning: some results come from worker {worker:?}, which runs a different command; use a separate queue for each program"
-            );
-            self.output.message(&warning);
-            self.has_warned_of_command = true;
-        }
     }
 
     async fn update(&mut self) {

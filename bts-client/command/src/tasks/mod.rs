@@ -21,13 +21,14 @@ pub(crate) mod verify;
 pub(crate) mod work;
 mod wrapper;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-use bts_client::tasks::{QueueInfo, Tasks};
+use bts_client::tasks::{QueueInfo, Tasks, TextTemplate};
 use bts_client::{Client, Field, Space};
 
 pub(crate) use args::Command;
+use args::Label;
 pub(crate) use suggester::Suggester;
 
 use crate::exit::{Exit, Failure};
@@ -134,18 +135,43 @@ fn print_dissents(queue: &QueueInfo, output: &Output) {
     }
 }
 
-/// Attaches a program's command line, if any, to the queue. If a path names the program, a job
-/// also hashes the file, and notices a change when it resumes. A job does not hash a program from
-/// `PATH`, because `gzip` differs between distributions.
-fn with_command(queue: Queue, words: &[OsString]) -> Queue {
-    let Some(program) = words.first().map(Path::new) else {
+/// Attaches a label to the queue, or else a program's command line and the files that it names. A
+/// program from `PATH` is not hashed, because `gzip` differs between distributions.
+fn with_command(mut queue: Queue, label: &Label, words: &[OsString]) -> Queue {
+    if let Some(label) = &label.command {
+        return queue.command(label);
+    }
+    let Some((program, arguments)) = words.split_first() else {
         return queue;
     };
-    let queue = queue.command(words.join("\0".as_ref()).into_encoded_bytes());
-    if program.components().count() > 1 {
-        return queue.program(program);
+    if Path::new(program).components().count() > 1 {
+        queue = queue.program(program);
     }
-    queue
+    let files = arguments.iter().filter_map(|argument| file_in(argument));
+    let queue = files.fold(queue, Queue::argument_file);
+    queue.command(words.join("\0".as_ref()).into_encoded_bytes())
+}
+
+/// Returns the file that a fixed argument names, as a whole or as in `--model=FILE`.
+fn file_in(argument: &OsStr) -> Option<&Path> {
+    let value = argument.to_str().and_then(|text| text.split_once('='));
+    let paths = [
+        Some(argument.as_ref()),
+        value.map(|(_, value)| Path::new(value)),
+    ];
+    // Such a name means another file in each process.
+    let is_own = |path: &Path| {
+        let prefixes = [
+            "/dev/fd",
+            "/dev/stdin",
+            "/dev/stdout",
+            "/dev/stderr",
+            "/proc",
+        ];
+        prefixes.iter().any(|prefix| path.starts_with(prefix))
+    };
+    let is_fixed = TextTemplate::parse(argument.as_encoded_bytes()).is_fixed();
+    (paths.into_iter().flatten()).find(|path| is_fixed && path.is_file() && !is_own(path))
 }
 
 /// Converts a line or a program's output to a field, without changing any byte.

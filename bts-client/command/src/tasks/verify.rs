@@ -62,9 +62,12 @@ pub(crate) struct Verify {
     /// The type of the result [default: text if it is UTF-8, or else bytes]
     #[arg(long, value_name = "TYPE")]
     output_type: Option<Type>,
-    /// Require this queue, because the attesters may run a different program for another queue
-    #[arg(long, value_name = "NAME")]
+    /// The queue of the task. The attesters may run a different program for another queue
+    #[arg(long, value_name = "NAME", required_unless_present = "any_queue")]
     queue: Option<String>,
+    /// Accept a receipt of any queue, whichever program the attesters ran
+    #[arg(long, conflicts_with = "queue")]
+    any_queue: bool,
     /// Require this task id
     #[arg(long)]
     id: Option<String>,
@@ -109,8 +112,6 @@ impl Verify {
         let was_read = file.and_then(|mut file| file.read_to_end(&mut json));
         was_read.map_err(|error| Failure::cannot("read", &self.receipt, error))?;
         let keys: Vec<_> = attesters.values().copied().collect();
-        let verify = |receipt| self.check(&receipt, &keys, &task, result.as_ref());
-        let verified = Receipt::from_json(&json).and_then(verify);
         let scope = Scope {
             cluster: self.cluster.clone(),
             space,
@@ -118,8 +119,9 @@ impl Verify {
             id: self.id.clone(),
             submitter: self.submitter.clone(),
         };
-        let verified = verified
-            .and_then(|verified| verified.within(&scope))
+        let verify = |receipt| self.check(&receipt, (&scope, &keys), &task, result.as_ref());
+        let verified = Receipt::from_json(&json)
+            .and_then(verify)
             .map_err(refusal)?;
         let signers = attesters
             .iter()
@@ -153,9 +155,6 @@ impl Verify {
         if !verified.unchecked_inputs.is_empty() {
             output.message("the task has input files, which determine its result: check their hashes above, or give them with --file");
         }
-        if scope.queue.is_none() {
-            output.message("the attesters may run other programs for other queues: check the queue above, or give --queue");
-        }
         Ok(Exit::Done)
     }
 
@@ -163,39 +162,39 @@ impl Verify {
     fn check(
         &self,
         receipt: &Receipt,
-        keys: &[PublicKey],
+        expected: (&Scope, &[PublicKey]),
         task: &Field,
         result: Option<&Field>,
     ) -> Result<Verified, ReceiptError> {
         match (self.task_type, task) {
             (Some(Type::String), Field::Text(text)) => {
-                self.check_typed(receipt, keys, text, result)
+                self.check_typed(receipt, expected, text, result)
             }
             (Some(Type::Json), Field::Text(text)) => {
                 let invalid = |_| ReceiptError::InvalidCheck("--task is not JSON".into());
                 let json = RawValue::from_string(text.clone()).map_err(invalid)?;
-                self.check_typed(receipt, keys, &json, result)
+                self.check_typed(receipt, expected, &json, result)
             }
-            _ => self.check_typed(receipt, keys, task, result),
+            _ => self.check_typed(receipt, expected, task, result),
         }
     }
 
     fn check_typed(
         &self,
         receipt: &Receipt,
-        keys: &[PublicKey],
+        (scope, keys): (&Scope, &[PublicKey]),
         task: &impl Serialize,
         result: Option<&Field>,
     ) -> Result<Verified, ReceiptError> {
         let files = self.files.files();
         match result {
             Some(result) if !self.files.returns_any() => {
-                receipt.verify_with_files(keys, self.agree, task, result, &files)
+                receipt.verify_with_files(scope, keys, self.agree, task, result, &files)
             }
             Some(result) => receipt
-                .verify_returned(keys, self.agree, task, &files)?
+                .verify_returned(scope, keys, self.agree, task, &files)?
                 .with_output(result),
-            None => receipt.verify_returned(keys, self.agree, task, &files),
+            None => receipt.verify_returned(scope, keys, self.agree, task, &files),
         }
     }
 }

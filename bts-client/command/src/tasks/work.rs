@@ -44,7 +44,8 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::listen_as_worker();
     let queue = options.limits.apply(space.tasks(&options.queue));
-    let mut queue = super::with_command(options.retention.apply(queue), &options.program);
+    let queue = options.retention.apply(queue);
+    let mut queue = super::with_command(queue, &options.label, &options.program);
     printer::set_bar(terminal::progress_bar(
         queue.name(),
         "{spinner} {prefix}: {wide_msg}",

@@ -91,7 +91,7 @@ fn frozen_backup_has_its_contents() -> Outcome {
 fn frozen_receipt_is_valid() -> Outcome {
     let site = unpack(ARCHIVE)?;
     let files = r#"seq 3 > in; tac in > in.out; echo '91: 7 13' > output; grep -E '^"(ann|eve)"' cluster.toml > attesters"#;
-    let verify = "bts receipt verify receipt.json --attesters attesters --task 91 --output output --file in --return in.out";
+    let verify = "bts receipt verify receipt.json --attesters attesters --queue numbers --task 91 --output output --file in --return in.out";
     site.expect(&format!("{files}; {verify}"), 0, "2 of 2 attesters vouch");
     Ok(())
 }

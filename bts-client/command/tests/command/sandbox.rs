@@ -202,7 +202,7 @@ fn receipt_has_each_file_as_a_subject_and_a_dispute_can_be_examined() {
         bts tasks wait q a --return out --receipt receipt 2> errors; grep -E '^"?(alice|bob)"? =' ../cluster.toml > attesters
         grep '"payload"' receipt | cut -d'"' -f4 | base64 -d | sed 's/"predicateType.*//' > subjects
         grep -o sha256 subjects | wc -l; grep -c "out/a.deb\",\"digest\":{\"sha256\":\"$(sha256sum < out/a.deb | cut -c-64)" subjects
-        verify() { code bts receipt verify receipt --attesters attesters --task x "$@" 2> errors > verified; tail -1 verified; }
+        verify() { code bts receipt verify receipt --queue q --attesters attesters --task x "$@" 2> errors > verified; tail -1 verified; }
         verify --file in --return out; verify --output /dev/null; verify --file in/$(ls in | head -1) --return out/a.deb
         rm -r in out/x*; verify --return out; verify --return out/a.deb; grep -c ^unchecked verified
         : > out/a.deb; verify --return out/a.deb; bts receipt pem attesters | grep -c 'BEGIN PUBLIC KEY'
@@ -283,11 +283,11 @@ fn submitter_can_neither_steer_a_checked_task_nor_leave_out_files_unnoticed() {
         echo x | push q --id a --attesters alice --return dist/app
         work q --expose-key -- sh -c 'mkdir dist && echo program > dist/app && echo deny > dist/policy' > worked
         bts tasks wait q a --return dist/app --receipt receipt 2> errors
-        for name in dist/app dist 'dist/*'; do code bts receipt verify receipt --attesters attesters --task x --return "$name" 2>> refused | tail -1; done
+        for name in dist/app dist 'dist/*'; do code bts receipt verify receipt --queue q --attesters attesters --task x --return "$name" 2>> refused | tail -1; done
         rm -r dist receipt; mkdir dist; echo deny > dist/policy; echo x | push q --id b --attesters alice --file dist --return 'd*' --results r
         work q --expose-key -- sh -c 'echo program > dist/app' > worked; rm -r dist
         bts tasks wait q b --return dist/app --receipt receipt 2> errors
-        for name in dist/app dist; do code bts receipt verify receipt --attesters attesters --task x --return $name 2>> refused | tail -1; done
+        for name in dist/app dist; do code bts receipt verify receipt --queue q --attesters attesters --task x --return $name 2>> refused | tail -1; done
         grep -c 'not asked for all' refused"#;
     step(&site, script, "code 0\ncode 1\ncode 1\ncode 0\ncode 1\n3\n");
 }

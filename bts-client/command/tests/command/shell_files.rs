@@ -85,7 +85,7 @@ fn shell_corrected_script_repeats_only_failures() {
         seq 9 | code bts tasks map q --file missing 2> errors; wc -l < errors
         echo a | push q --id x --file script --file a --return a --results r; bts tasks show q x | grep -c '^files\|^returns'
         code bts tasks wait q x 2> errors; grep -c 'to save them, use the option .results.' errors
-        echo b | push q --id y --file b; echo > b; echo b | push q --id y --file b 2>&1 | grep -c 'older version'"#;
+        echo b | push q --id y --file b; echo > b; echo b | push q --id y --file b 2>&1 | grep -c 'changed after the push'"#;
     with_workers(
         &site,
         script,
@@ -131,7 +131,7 @@ fn shell_receipt_covers_files_and_only_the_submitter_reads_the_log() {
         bts tasks wait q a --return out --receipt receipt > result 2> errors; cat out
         eventually 'bts tasks show q a | grep differed | grep eve'
         sed -n 's/^"\?\(alice\|bob\|eve\)"\? = /\1 = /p' $site/cluster.toml > attesters
-        verify() { code bts receipt verify receipt --attesters attesters --task x --output result "$@" 2> errors | tail -1; }
+        verify() { code bts receipt verify receipt --queue q --attesters attesters --task x --output result "$@" 2> errors | tail -1; }
         verify --file in --return out; verify --file in; verify --return out
         echo >> out; verify --file in --return out; rev in > out; echo >> in; verify --file in --return out
         bts tasks logs q a | sort; code bob tasks logs q alice/a 2> errors

@@ -19,6 +19,10 @@ fn shell_id_names_a_task_of_the_caller_unless_it_names_the_submitter() {
         "code 2\n".repeat(8)
     );
     step(&site, script, &printed);
+    let script = r#"again() { echo $1 | code push ids --id a --file d $2 2> log; }; mkdir d; touch d/x d/y
+        again 1; again 1; again 2; again 1 --return=out; rm d/y; again 1; echo new > d/y; again 1; grep -c 'd/y.* changed' log"#;
+    let printed = "code 0\ncode 0\ncode 2\ncode 2\ncode 2\ncode 2\n1\n";
+    step(&site, script, printed);
 }
 
 #[test]

@@ -27,7 +27,6 @@ q 0 0 0 0 3 1 0 0
 JOB QUEUE BLOCKED SCHEDULED WAITING RUNNING DONE FAILED CANCELLED
 night q 0 0 0 0 3 1 0
 bts: job night has 5 inputs: 3 done, 1 new, 1 to run again
-bts: keeping 3 results; files that workers read by themselves were not compared
 bts: submitted; you may stop this command, and later repeat it with --resume, or collect with `bts tasks wait q --job alice/night`
 5
 4

@@ -13,7 +13,7 @@ fn shell_job_needs_resume_and_names_its_differences() {
         job() { seq 3 | code bts tasks map q --job j --attempts 1 --file model "$@" 2> log | xargs; }; said() { cut -d : -f 3 log; }
         write 3 old; echo a > model; job -- ./tool {}; job -- ./tool {}; cat log
         job --resume -- ./tool {} x; said; job --resume --file tool --return-optional {}.out -- ./tool {}; said
-        touch model; job --resume -- ./tool {}; grep -c 'keeping 2 results.*not compared' log
+        touch model; job --resume -- ./tool {}
         write 0 new; echo b > model; job --resume -- ./tool {}; said; job --keep-done -- ./tool {}
         job --resume --keep-done -- ./tool {}; job --resume -- ./tool {}; sort ran | xargs
         for gone in --force --prune --dry-run '--depends model'; do job --resume $gone -- ./tool {}; done | uniq"#;
@@ -25,7 +25,6 @@ code 2
 code 2
  the file "tool", the names of the returned files changed since 2 of its inputs succeeded
 old old code 1
-1
 code 2
  the program, the file "model" changed since 2 of its inputs succeeded
 code 2

@@ -121,23 +121,20 @@ fn shell_map_runs_only_its_own_inputs() {
 }
 
 #[test]
-fn shell_map_warns_of_a_worker_with_another_command() {
+fn shell_map_runs_only_on_workers_with_its_command_and_files() {
     let site = Site::start();
-    for (options, argument, warnings) in [
-        ("", "same", "0\n"),
-        ("", "other", "1\n"),
-        ("--attesters bob", "same", "0\n"),
-        ("--attesters bob", "other", "1\n"),
-    ] {
-        // The local worker cannot finish before the other one has got an input.
-        let script = format!(
-            r#"echo '[ -z "$HELPS" ] || touch go; until [ -e go ]; do sleep 0.05; done' > job
-            HELPS=1 bts --config ../bob.toml tasks work q -- sh job {argument} > out & w=$!
-            seq 3 | bts tasks map q -j 1 {options} -- sh job same 2> log; kill $w; wait $w
-            grep -c 'bob@.*different command' log || :"#
-        );
-        step(&site, &script, warnings);
-    }
+    // The worker's script is first equal, and then edited.
+    let script = r#"mkdir host; echo 'echo $1 new' | tee job > host/job; echo 1 > in; input=in
+        for q in words files; do env -C host bts tasks work $q -- sh job {} > worked 2>&1 & done
+        env -C host bts tasks work label --command v1 -- sh job {} > worked 2>&1 &
+        bts tasks map files -j 0 -- sh job {} < in; echo 'echo $1 old' > host/job
+        start map words -j 0 -- sh job {} more; eventually 'bts tasks ls words 2>&1 | grep "declined.*another command"'
+        start map files -j 0 -- sh job {}; eventually 'bts tasks ls files 2>&1 | grep "declined.*another version"'
+        bts tasks map label --command v1 -j 0 -- sh job {} more < in"#;
+    step(&site, script, "1 new\n1 old\n");
+    let script = r#"job() { echo a | code bts tasks map resumed --job j --resume -- "$@" 2> log; }
+        echo 'echo old' > script; job sh script; echo 'echo new' > script; job sh script; grep -c 'the program changed' log"#;
+    step(&site, script, "old\ncode 0\ncode 2\n1\n");
 }
 
 const NO_QUEUES: &str = "bts: the space default has no tasks and no workers\n";
@@ -321,7 +318,7 @@ fn shell_tasks_run_by_priority_and_age() {
 #[test]
 fn shell_push_has_ids_and_dependencies() {
     let site = Site::start();
-    let script = "echo first | bts tasks push once --id a; echo second | bts tasks push once --id a --json 2>&1
+    let script = "echo first | bts tasks push once --id a; echo first | bts tasks push once --id a --json 2>&1
         seq 2 | code push once --id b; code push once --id b < /dev/null; echo x | code push once --id ../b
         work once -- cat > out; bts tasks wait once a; bts tasks wait once a --json";
     let printed = r#"a

@@ -68,7 +68,7 @@ class Executor(RealExecutor):
         logging.getLogger("bts").addHandler(self._warnings)
         self._run = Run()
         self._planner = Planner(self, self._run)
-        self._receipts = Receipts(self.workflow, self._client, self._run)
+        self._receipts = Receipts(self.workflow, self._client, self._run, self._settings.queue)
         self._require_receipts()
         if ignored_resources:
             self._warn_once(f"these resources have no effect: {', '.join(ignored_resources)}; bts_queue chooses the workers of a rule")

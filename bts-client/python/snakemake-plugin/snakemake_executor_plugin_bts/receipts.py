@@ -26,8 +26,8 @@ from .run import Run
 class Receipts:
     """The store of receipts. Each output also has an index file, which names its receipt and caches the last verification."""
 
-    def __init__(self, workflow, client: bts.aio.Client, run: Run) -> None:
-        self._dag, self._client, self._run = workflow.dag, client, run
+    def __init__(self, workflow, client: bts.aio.Client, run: Run, queue: str) -> None:
+        self._dag, self._client, self._run, self._queue = workflow.dag, client, run, queue
         self._rules = [it for it in workflow.rules if "bts_attesters" in (it.resources or {})]
         self._workdir = Path.cwd()
         self._producers: dict[str, object] = {}
@@ -113,12 +113,13 @@ class Receipts:
         root = self._workdir / index["root"]
         attesters = {it: self._client.public_key_of(it) for it in check.attesters}
         inputs = {name: digest for name, digest in index["inputs"].items() if (self._workdir / name).exists()}
-        state = _digest([receipt, task, attesters, check.agree, status_of(path), [status_of(self._workdir / it) for it in inputs]])
+        queue = check.queue or self._queue
+        state = _digest([receipt, task, queue, attesters, check.agree, status_of(path), [status_of(self._workdir / it) for it in inputs]])
         if index.get("verified") == state:
             return
         # `verify` takes a pattern.
         pattern = glob.escape(os.path.relpath(path, root))
-        bts.verify(receipt, attesters=attesters, agree=check.agree, task=task, returns=[pattern], directory=root)
+        bts.verify(receipt, attesters=attesters, agree=check.agree, queue=queue, task=task, returns=[pattern], directory=root)
         # A worker could return an old output with new inputs.
         if changed := next((name for name, digest in inputs.items() if fingerprint(self._workdir / name, True) != digest), None):
             raise ValueError(f"its receipt is for a different version of {changed}")

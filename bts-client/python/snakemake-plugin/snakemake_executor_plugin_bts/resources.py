@@ -1,6 +1,6 @@
 """Reads the resources of a job: its queue, its resource requirements, and its attesters."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from snakemake.iocontainers import InputFiles
 from snakemake.resources import Resources
@@ -17,6 +17,8 @@ _EFFECTIVE = _OWN | {"_cores", "_nodes", "mem", "mem_mb", "mem_mib", "runtime", 
 class Check:
     attesters: tuple[str, ...]
     agree: int | None
+    queue: str | None = field(compare=False)
+    """The queue that the receipts of the rule must name, or None for that of ``--bts-queue``."""
 
 
 @dataclass(frozen=True)
@@ -52,6 +54,8 @@ def requirements_of(job) -> Requirements:
     queues = {str(queue) for it in members(job) if (queue := it.resources.get("bts_queue"))}
     if len(queues) > 1:
         raise WorkflowError(f"The rules of the group {job.name} name different queues: {', '.join(sorted(queues))}. Put them into different groups.")
+    if queues and any(check_of(it) and not it.resources.get("bts_queue") for it in members(job)):
+        raise WorkflowError(f"The group {job.name} runs in the queue {min(queues)}. Give its checked rules this bts_queue too, because their receipts name it.")
     # The slots of the default queue are cores.
     gpus = number_of(job, "gpu") if queues else 0
     return Requirements(next(iter(queues), None), gpus or max(job.threads, 1), number_of(job, "mem_mb") * 10**6)
@@ -77,7 +81,7 @@ def check_of(job) -> Check | None:
 
 
 def check_of_rule(rule, wildcards: dict, inputs: InputFiles | None = None) -> Check | None:
-    """Evaluate only `bts_attesters` and `bts_agree`, because other resources may depend on inputs that no longer exist."""
+    """Evaluate only the resources of BTS, because other resources may depend on inputs that no longer exist."""
 
     def evaluate(name: str):
         if not (resource := (rule.resources or {}).get(name)):
@@ -90,4 +94,5 @@ def check_of_rule(rule, wildcards: dict, inputs: InputFiles | None = None) -> Ch
         raise WorkflowError(f"The rule {rule.name} has the resource bts_agree, but not bts_attesters.")
     if not attesters or not rule.output:
         return None
-    return Check(tuple(sorted(it.strip() for it in str(attesters).split(","))), None if agree is None else int(agree))
+    queue = evaluate("bts_queue")
+    return Check(tuple(sorted(it.strip() for it in str(attesters).split(","))), None if agree is None else int(agree), str(queue) if queue else None)

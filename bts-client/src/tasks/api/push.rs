@@ -66,9 +66,8 @@ impl Push {
     /// Sets the id of the task, which acts as an idempotency key. While this client key has a task
     /// with this id, even a finished task, a push adds nothing. This also holds for concurrent
     /// pushes on several hosts. A push with an id takes six round trips instead of one. The push
-    /// fails if the existing task has different [workers](Tasks::with_workers), readers or
-    /// [attesters](Tasks::checked). If both tasks name their workers or attesters, the push also
-    /// fails if the inputs differ.
+    /// fails if the existing task has a different input, or different files,
+    /// [workers](Tasks::with_workers), readers or [attesters](Tasks::checked).
     ///
     /// An id begins with a letter or digit, and has at most 200 ASCII letters, digits and
     /// `._-:@+=,`. UUIDs of version 8 are reserved for the ids that BTS generates.
@@ -425,12 +424,6 @@ impl<T, R> Tasks<T, R> {
                 id: new.id.clone(),
                 difference: why,
             });
-        }
-        if let Some(changed) = self.queue.changed_file(&older, &new.input).await? {
-            tracing::warn!(
-                task = new.id,
-                "the existing task keeps an older version of the file {changed}: remove the task, or choose another id"
-            );
         }
         Ok(Handle::new(
             &self.queue,

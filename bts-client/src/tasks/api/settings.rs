@@ -16,10 +16,11 @@ use crate::space::Space;
 use crate::tasks::checked::{self, Check};
 use crate::tasks::inspect::found::Target;
 use crate::tasks::inspect::info::TaskInfo;
+use crate::tasks::local::code::{Code, HashedFile};
 use crate::tasks::local::files::Files;
 use crate::tasks::ordinary::Heartbeat;
 use crate::tasks::record::short_hash;
-use crate::tasks::record::{Resources, Terms, UNTIL_READ};
+use crate::tasks::record::{Recipe, Resources, Terms, UNTIL_READ};
 use crate::tasks::store::Queue;
 use crate::tasks::work::{self, Worker};
 
@@ -43,9 +44,7 @@ pub struct Tasks<T, R> {
     pub(crate) is_only_checked: bool,
     /// Whether a handle with a list of submitters may push tasks without a list of workers.
     allows_any_worker: bool,
-    /// The hash of the command that this handle's workers run, and that `map` expects.
-    pub(crate) command: Option<u64>,
-    pub(crate) program: Option<PathBuf>,
+    pub(crate) code: Code,
     types: PhantomData<fn(T) -> R>,
 }
 
@@ -60,8 +59,7 @@ impl Space {
             check: None,
             is_only_checked: false,
             allows_any_worker: false,
-            command: None,
-            program: None,
+            code: Code::default(),
             types: PhantomData,
         }
     }
@@ -179,22 +177,41 @@ impl<T, R> Tasks<T, R> {
     /// version. Other clients see only a short hash. The hash detects mistakes, but a malicious
     /// worker can lie.
     ///
-    /// If a [job](Self::map_job) has a command, workers with a different command or no command
-    /// decline its tasks. Other maps, and checked jobs, only
-    /// [report](crate::tasks::Map::unexpected_worker) the mismatch.
+    /// If a [map](Self::map) or a [job](Self::map_job) has a command, workers with a different
+    /// command or no command decline its tasks. [Checked](Self::checked) tasks are exempt, because
+    /// their attesters vote.
     #[must_use]
     pub fn command(mut self, command: impl AsRef<[u8]>) -> Self {
-        self.command = Some(short_hash(Sha256::digest(command).into()));
+        self.code.command = Some(short_hash(Sha256::digest(command).into()));
         self
     }
 
-    /// Sets the path of the program on this host. No output may replace the file, and a
-    /// [job](Self::map_job) hashes the file when the job starts or resumes. Workers do not compare
-    /// their own copy, so [upload](Files::sending) a script that may change.
+    /// Sets the path of the program on this host. No output may replace the file. A map or a job
+    /// hashes the file when it starts, unless the file is missing. A worker declines these tasks
+    /// unless its own program has the same bytes, as for a different [command](Self::command).
     #[must_use]
     pub fn program(mut self, file: impl Into<PathBuf>) -> Self {
-        self.program = Some(file.into());
+        self.code.program = Some(HashedFile::new(file.into()));
         self
+    }
+
+    /// Adds a file that an argument of the command names. It is compared like the
+    /// [program](Self::program), unless the path is relative and the task has its own directory.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn argument_file(mut self, file: impl Into<PathBuf>) -> Self {
+        self.code.arguments.push(HashedFile::new(file.into()));
+        self
+    }
+
+    /// Sets the source texts of functions, which are compared instead of a
+    /// [program](Self::program). A map demands the first function, and a worker offers all. The
+    /// call also affects the clones and the running workers of this handle.
+    #[doc(hidden)]
+    pub fn set_functions(&self, sources: impl IntoIterator<Item: AsRef<[u8]>>) {
+        let hash = |source| short_hash(Sha256::digest(source).into());
+        *crate::runtime::mutex::lock(&self.code.functions) =
+            sources.into_iter().map(hash).collect();
     }
 
     /// Sets the timeout of this handle, like [`Space::with_timeout`].
@@ -285,7 +302,7 @@ impl<T, R> Tasks<T, R> {
     /// input.
     ///
     /// ```
-    /// use bts_client::tasks::Check;
+    /// use bts_client::tasks::{Check, Scope};
     ///
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let cluster = bts_cluster::Cluster::start_with_faulty(4, 1, &["alice", "paris", "oslo", "lima"])?;
@@ -302,7 +319,7 @@ impl<T, R> Tasks<T, R> {
     /// assert_eq!(ended.result?, 49);
     ///
     /// let receipt = ended.verdict.and_then(|verdict| verdict.receipt).expect("the task has succeeded");
-    /// receipt.verify(&attesters, None, &7, &49)?;
+    /// receipt.verify(&Scope::of_queue("squares"), &attesters, None, &7, &49)?;
     /// # Ok(()) }
     /// ```
     ///
@@ -380,16 +397,30 @@ impl<T, R> Tasks<T, R> {
         Worker::new(work::Setup {
             queue,
             limits: self.terms.limits,
-            command: self.command,
+            code: self.code.clone(),
             scope,
             runs: &checked::CheckedRuns,
         })
     }
 
+    /// Returns the code that the workers of a map must have, as a recipe without an input.
+    pub(crate) async fn demanded_code(&self) -> Result<Recipe, Error> {
+        // The attesters of a checked task run commands of their own.
+        if self.check.is_some() {
+            return Ok(Recipe::default());
+        }
+        let programs = self.queue.programs_of(&self.code, self.queue.files.form());
+        Ok(Recipe {
+            input: String::new(),
+            command: self.code.command,
+            program: programs.await?.first().copied(),
+        })
+    }
+
     /// Returns the file settings, with the program protected from being overlapped by an output.
     pub(crate) fn files_with_program(&self) -> Files {
-        let program = self.program.as_ref();
-        let absolute = program.and_then(|path| std::path::absolute(path).ok());
+        let program = self.code.program.as_ref();
+        let absolute = program.and_then(|file| std::path::absolute(&file.path).ok());
         let files = Files::clone(&self.queue.files);
         absolute.into_iter().fold(files, Files::protecting)
     }
@@ -428,8 +459,7 @@ impl<T, R> Tasks<T, R> {
             check: self.check.clone(),
             is_only_checked: self.is_only_checked,
             allows_any_worker: self.allows_any_worker,
-            command: self.command,
-            program: self.program.clone(),
+            code: self.code.clone(),
             types: PhantomData,
         }
     }

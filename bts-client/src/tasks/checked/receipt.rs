@@ -78,7 +78,7 @@ pub struct Verified {
 /// submitters, and several queues with different programs. `None` allows any value. The cluster and
 /// the submitter are given in hexadecimal.
 #[allow(missing_docs)]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scope {
     pub cluster: Option<String>,
@@ -239,8 +239,8 @@ impl Receipt {
 
     /// Verifies that at least `agree` of these attesters, by default a majority, attest that this
     /// task has this output. Every signature must be valid, and come from a distinct listed
-    /// attester. Types are compared too: `7` is not `"7"`. Also [check the
-    /// queue](Verified::within), because the queue determines what the attesters did with the task.
+    /// attester. Types are compared too: `7` is not `"7"`. The receipt must come from `scope`,
+    /// because the queue determines what the attesters did with the task.
     ///
     /// # Errors
     ///
@@ -249,12 +249,13 @@ impl Receipt {
     /// Every other error means that the receipt does not prove this output.
     pub fn verify(
         &self,
+        scope: &Scope,
         attesters: &[PublicKey],
         agree: Option<usize>,
         task: &(impl Serialize + ?Sized),
         output: &(impl Serialize + ?Sized),
     ) -> Result<Verified, ReceiptError> {
-        self.verify_with_files(attesters, agree, task, output, &Files::default())
+        self.verify_with_files(scope, attesters, agree, task, output, &Files::default())
     }
 
     /// Works like [`verify`](Self::verify), for a task with files. `files` must name exactly the
@@ -268,13 +269,14 @@ impl Receipt {
     /// [`ReceiptError::OtherFile`].
     pub fn verify_with_files(
         &self,
+        scope: &Scope,
         attesters: &[PublicKey],
         agree: Option<usize>,
         task: &(impl Serialize + ?Sized),
         output: &(impl Serialize + ?Sized),
         files: &Files,
     ) -> Result<Verified, ReceiptError> {
-        let verified = self.compare(attesters, agree, task, files)?;
+        let verified = self.compare(scope, attesters, agree, task, files)?;
         compare_files(Side::Input, &verified.unchecked_inputs, &BTreeMap::new())?;
         compare_files(Side::Output, &verified.unchecked_outputs, &BTreeMap::new())?;
         verified.with_output(output)
@@ -291,6 +293,7 @@ impl Receipt {
     /// [`ReceiptError::InvalidCheck`] if `files` names no returned file.
     pub fn verify_returned(
         &self,
+        scope: &Scope,
         attesters: &[PublicKey],
         agree: Option<usize>,
         task: &(impl Serialize + ?Sized),
@@ -299,11 +302,12 @@ impl Receipt {
         if !files.returns_any() {
             return Err(ReceiptError::InvalidCheck("name a returned file".into()));
         }
-        self.compare(attesters, agree, task, files)
+        self.compare(scope, attesters, agree, task, files)
     }
 
     fn compare(
         &self,
+        scope: &Scope,
         attesters: &[PublicKey],
         agree: Option<usize>,
         task: &(impl Serialize + ?Sized),
@@ -314,6 +318,7 @@ impl Receipt {
         let signers = self.signers(&statement, attesters, agree)?;
         let mut subjects = statement.subject;
         let predicate = statement.predicate;
+        scope.check(&predicate)?;
         let output = subjects
             .extract_if(.., |subject| subject.name == OUTPUT)
             .next();
@@ -418,19 +423,35 @@ impl Verified {
         check_value(Side::Output, output, *kind, digest)?;
         Ok(self)
     }
+}
 
-    /// Checks that the receipt comes from this scope.
-    ///
-    /// # Errors
-    ///
-    /// [`ReceiptError::Mismatch`] names the first field of the scope that differs.
-    pub fn within(self, scope: &Scope) -> Result<Self, ReceiptError> {
+impl Scope {
+    /// Accepts only the receipts of this queue.
+    pub fn of_queue(name: impl Into<String>) -> Self {
+        Self {
+            queue: Some(name.into()),
+            ..Self::any_queue()
+        }
+    }
+
+    /// Accepts all receipts, whichever program the attesters ran.
+    pub fn any_queue() -> Self {
+        Self {
+            cluster: None,
+            space: None,
+            queue: None,
+            id: None,
+            submitter: None,
+        }
+    }
+
+    fn check(&self, signed: &Predicate) -> Result<(), ReceiptError> {
         for (what, signed, given) in [
-            ("cluster", &self.cluster, &scope.cluster),
-            ("space", &self.space, &scope.space),
-            ("queue", &self.queue, &scope.queue),
-            ("id", &self.id, &scope.id),
-            ("submitter", &self.submitter, &scope.submitter),
+            ("cluster", &signed.cluster, &self.cluster),
+            ("space", &signed.space, &self.space),
+            ("queue", &signed.queue, &self.queue),
+            ("id", &signed.id, &self.id),
+            ("submitter", &signed.submitter, &self.submitter),
         ] {
             if let Some(given) = given.clone().filter(|given| given != signed) {
                 let signed = signed.clone();
@@ -441,7 +462,7 @@ impl Verified {
                 });
             }
         }
-        Ok(self)
+        Ok(())
     }
 }
 

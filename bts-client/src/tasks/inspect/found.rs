@@ -10,7 +10,6 @@ use crate::tasks::checked::{self, Conclusion, DISPUTED, Tally, Verdict, entry};
 use crate::tasks::ordinary;
 use crate::tasks::record::tuple::Position;
 use crate::tasks::record::{CANCELLED, Event, FailureReason, TaskState, Terms};
-use crate::tasks::store::presence::describe_worker;
 use crate::tasks::store::{Queue, Stored};
 use crate::tuple::Field;
 
@@ -247,29 +246,6 @@ impl Found {
             }
         }
         Ok(Some(false))
-    }
-
-    /// Returns a worker that finished this task, or one of its runs, with a command other than
-    /// `command`.
-    pub(crate) async fn worker_with_other_command(
-        &self,
-        queue: &Queue,
-        command: u64,
-    ) -> Result<Option<String>, Error> {
-        let worker_of = |stored: &Stored| {
-            let history = &stored.task.history;
-            let has_run = stored.task.state() == TaskState::Done || history.failures > 0;
-            let author = stored.worker().map(|key| queue.name_of(key));
-            (has_run && history.command != Some(command))
-                .then(|| describe_worker(author, &history.worker))
-        };
-        Ok(match self {
-            Self::Ordinary(stored) => worker_of(stored),
-            Self::Checked(tally) => {
-                let runs = tally.all_runs(queue).await?;
-                runs.iter().find_map(worker_of)
-            }
-        })
     }
 }
 

@@ -22,7 +22,7 @@ use crate::tasks::api::manage::remove_group;
 use crate::tasks::api::settings::Tasks;
 use crate::tasks::checked::{self, Checked};
 use crate::tasks::record::tuple::{Position, Stage, group_field};
-use crate::tasks::record::{Group, InputId, Task};
+use crate::tasks::record::{Group, InputId, Recipe, Task};
 use crate::tasks::store::{Queue, Stored, presence, reported_version};
 use crate::tasks::work::ClaimScope;
 use crate::tuple::Field;
@@ -169,7 +169,9 @@ async fn start(
             .as_ref()
             .map_or(0, checked::Check::attester_count),
     };
-    let ephemeral = tasks.ephemeral_with(token).await?;
+    let demanded = tasks.demanded_code().await?;
+    let mut ephemeral = tasks.ephemeral_with(token).await?;
+    ephemeral.terms.recipe = (demanded != Recipe::default()).then_some(demanded);
     let mut driver = Driver::new(ephemeral, lifetime, order, news);
     driver.overlaps = overlaps;
     Ok(driver)

@@ -148,7 +148,7 @@ impl<T, R> Tasks<T, R> {
 impl Job {
     /// Returns a driver that has all inputs, and the scope of their tasks.
     fn prepare(&self, inputs: Vec<Field>, planned: &mut Planned) -> (Driver, ClaimScope) {
-        let mut tasks = self.tasks.clone();
+        let tasks = self.tasks.clone();
         let scope = ClaimScope::Job(Arc::new(JobScope {
             name: self.name.clone(),
             submitter: self.submitter,
@@ -158,8 +158,6 @@ impl Job {
             form: tasks.queue.files.form(),
             has_others: planned.has_others.into(),
         }));
-        // The plan has already compared the commands of an ordinary job.
-        tasks.command.take_if(|_| tasks.check.is_none());
         let mut driver = Driver::new(tasks, Lifetime::Job, Order::OfInputs, Arc::default());
         driver.news.raise_progress(planned.summary.done, 0);
         Self::feed(&mut driver, inputs, planned);

@@ -129,7 +129,6 @@ pub(super) async fn collect(
     let mut is_saved = false;
     let mut ended = None;
     if let Some(finished) = &finished {
-        news.check_command(queue, tasks.command, finished).await?;
         let directory = destination.directory.as_deref();
         let collected = directories::collect(queue, finished, directory).await;
         is_saved = matches!(collected, Ok((_, true)));

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -88,7 +88,6 @@ pub(super) struct MapStatus {
     /// The results of a job that are on their way to the program, by their ids.
     unread: Mutex<HashMap<String, Unread>>,
     earlier: Earlier,
-    unexpected_worker: OnceLock<String>,
 }
 
 /// The driver's end of a [`Map`].
@@ -236,12 +235,6 @@ impl<R: DeserializeOwned> Map<R> {
         async move { calls::run(pending_reason::of_scope(&queue, &scope)).await }
     }
 
-    /// Returns the name of the first worker that finished an input with a different
-    /// [command](crate::tasks::Tasks::command).
-    pub fn unexpected_worker(&self) -> Option<&str> {
-        self.news.unexpected_worker.get().map(String::as_str)
-    }
-
     /// Stops the map, and waits a few seconds until its tasks are removed. The tasks of a job stay.
     ///
     /// # Cancel safety
@@ -336,21 +329,6 @@ impl MapStatus {
         let mut progress = lock(&self.progress);
         progress.done = progress.done.max(done);
         progress.failed = progress.failed.max(failed);
-    }
-
-    /// Notes the worker if it finished this task with a different command.
-    pub(super) async fn check_command(
-        &self,
-        queue: &Queue,
-        command: Option<u64>,
-        finished: &Found,
-    ) -> Result<(), Error> {
-        if let Some(command) = command.filter(|_| self.unexpected_worker.get().is_none())
-            && let Some(worker) = finished.worker_with_other_command(queue, command).await?
-        {
-            self.unexpected_worker.get_or_init(|| worker);
-        }
-        Ok(())
     }
 
     /// Counts the slots of the workers that serve a map. Also returns the time until the next

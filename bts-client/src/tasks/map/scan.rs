@@ -19,12 +19,11 @@ use crate::tasks::api::settings::Tasks;
 use crate::tasks::checked::entry;
 use crate::tasks::format23::{Name, check_not_held};
 use crate::tasks::inspect::found::Target;
-use crate::tasks::local::disk::hash_of_file;
 use crate::tasks::local::files::Files;
 use crate::tasks::record::bundle::{Manifest, changed_files};
 use crate::tasks::record::names::Return;
 use crate::tasks::record::tuple::{Position, group_field};
-use crate::tasks::record::{Fingerprint, Form, Group, TaskState, Terms, check_id, short_hash};
+use crate::tasks::record::{Fingerprint, Form, Group, TaskState, Terms, check_id};
 use crate::tasks::save::directories::Names;
 use crate::tasks::store::{CONCURRENT, Queue, Stored, job_list};
 use crate::tuple::Field;
@@ -160,17 +159,10 @@ impl Job {
 
     async fn run(&self, resume: Resume) -> Result<JobRun, Error> {
         let tasks = &self.tasks;
-        // The attesters of a checked task run commands of their own.
-        let is_compared = tasks.check.is_none();
-        let program = tasks.program.clone().filter(|_| is_compared);
-        // The program may exist only on the hosts of the workers.
-        let hash = move |_: &Files| {
-            let program = program.filter(|path| path.is_file());
-            Ok(program.and_then(|path| hash_of_file(&path).ok()))
-        };
+        let demanded = tasks.demanded_code().await?;
         Ok(JobRun {
-            command: tasks.command.filter(|_| is_compared),
-            program: tasks.queue.on_disk(hash).await?.map(short_hash),
+            command: demanded.command,
+            program: demanded.program,
             is_own: self.is_own(),
             resume,
             needs: tasks.terms.needs(),

@@ -9,6 +9,7 @@ use crate::access::now_ms;
 use crate::error::{Error, Unusable};
 use crate::large;
 use crate::tasks::local::files::Scanned;
+use crate::tasks::record::bundle::changed_files;
 use crate::tasks::record::tuple::{
     DEPENDENCIES_BYTES_MAX, FIELDS, INPUT_BYTES_MAX, PROPOSAL, Storage, with_proposed_access,
 };
@@ -73,10 +74,6 @@ pub(crate) async fn compare(
     if !stored.access.serves_for(&queue.access()) {
         return different("the task has other workers or readers");
     }
-    // A task without named workers is identified by its id alone, regardless of its input.
-    if stored.access.take.is_none() {
-        return Ok(Comparison::Same);
-    }
     if older.terms.is_line != new.terms.is_line {
         return different("only one of the two inputs is a line");
     }
@@ -84,16 +81,20 @@ pub(crate) async fn compare(
         return different("only one of the two tasks has files");
     }
     let input = queue.input_of(&stored.version, older.terms.form, &older.input);
-    match input.await {
-        Ok(input) if is_same_value(&input.value, &new.input) => {}
+    let then = match input.await {
+        Ok(input) if is_same_value(&input.value, &new.input) => input.manifest,
         Ok(_) => return different("the task has another input"),
         Err(Unusable::Defect(why)) => {
             return different(&format!("the task cannot be read ({why})"));
         }
         Err(Unusable::Failed(error)) => return Err(error),
-    }
-    if let Some(changed) = queue.changed_file(stored, &new.input).await? {
-        return different(&format!("the file {changed} changed after the push"));
+    };
+    if then.is_some() {
+        let files = queue.scan_input_files(&new.input, false).await?;
+        let now = queue.manifest_of(&files, queue.files.returns(&new.input)?);
+        if let Some(changed) = changed_files(then.as_ref(), Some(&now)).first() {
+            return different(&format!("{changed} changed after the push"));
+        }
     }
     Ok(Comparison::Same)
 }

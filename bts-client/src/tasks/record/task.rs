@@ -62,7 +62,7 @@ pub(crate) struct Terms {
     pub(crate) parent: Option<Parent>,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) group: Option<Group>,
-    /// Set only for the tasks of a job.
+    /// Set for the tasks of a job, and of a `map` that demands certain code.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) recipe: Option<Recipe>,
     #[serde(skip_serializing_if = "is_default")]
@@ -77,15 +77,15 @@ pub(crate) struct Terms {
 }
 
 /// The hashes of what a job sent with a task, except for files. A resumed job compares them to
-/// detect changes.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+/// detect changes. The recipe of another `map` has an empty `input`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Recipe {
     /// The hash of the input, of its occurrence number among equal inputs, and of its attesters.
     pub(crate) input: String,
     /// The hash of the command that the task's worker must have.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) command: Option<u64>,
-    /// The hash of the program on the submitter's host. Workers ignore this hash.
+    /// The hash of the files or of the function that the task's worker must have.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) program: Option<u64>,
 }

@@ -9,11 +9,12 @@ use bts_core::ids::VersionId;
 
 use super::queue::{Queue, Stored};
 use crate::access::Access;
-use crate::error::{Error, Unusable, if_usable};
+use crate::error::{Error, Unusable};
 use crate::large::reference::is_reference;
 use crate::large::source::Bytes;
 use crate::large::{self, Upload, transfer};
 use crate::space::SIZE_LIMIT;
+use crate::tasks::local::code::Code;
 use crate::tasks::local::disk::read_attributes;
 use crate::tasks::local::files::{Files, Listing, Scanned, bytes_of};
 use crate::tasks::local::stamp::Stamp;
@@ -161,30 +162,15 @@ impl Queue {
         self.check_listing(&largest.await?).await
     }
 
-    /// Returns an input file whose local contents differ from the file in an older task with this
-    /// input. Missing local files are not an error.
-    pub(crate) async fn changed_file(
-        &self,
-        older: &Stored,
-        input: &Field,
-    ) -> Result<Option<FileName>, Error> {
-        if self.files.sent.is_empty() {
-            return Ok(None);
+    /// Returns the values of [`Recipe::program`](crate::tasks::record::Recipe::program) that this
+    /// code has now, for tasks of this form.
+    pub(crate) async fn programs_of(&self, code: &Code, form: Form) -> Result<Vec<u64>, Error> {
+        if !code.has_files() {
+            return Ok(crate::runtime::mutex::lock(&code.functions).clone());
         }
-        let task = &older.task;
-        let stored = self.input_of(&older.version, task.terms.form, &task.input);
-        let stored = if_usable(stored.await)?;
-        let Some(manifest) = stored.and_then(|bundle| bundle.manifest) else {
-            return Ok(None);
-        };
-        let local = match self.scan_input_files(input, false).await {
-            Err(Error::File { .. }) => return Ok(None),
-            local => local?,
-        };
-        let has_changed = |(name, local): &(FileName, Scanned)| {
-            manifest.files.get(name).map(|file| file.sha256) != Some(local.packed.sha256)
-        };
-        Ok(local.into_iter().find(has_changed).map(|(name, _)| name))
+        let code = code.clone();
+        let hash = move |_: &Files| Ok(code.hash_of_files(form).into_iter().collect());
+        self.on_disk(hash).await
     }
 
     /// Runs a blocking function.

@@ -24,6 +24,7 @@ use crate::error::Error;
 use crate::large;
 use crate::runtime::host;
 use crate::runtime::mutex::lock;
+use crate::tasks::local::code::Code;
 use crate::tasks::local::files::Scanned;
 use crate::tasks::record::bundle::Inventory;
 use crate::tasks::record::tuple::{Position, group_field};
@@ -46,8 +47,7 @@ pub(crate) struct Setup {
     /// Has no timeout.
     pub(crate) queue: Queue,
     pub(crate) limits: Limits,
-    /// The hash of the worker's command.
-    pub(crate) command: Option<u64>,
+    pub(crate) code: Code,
     pub(crate) scope: ClaimScope,
     pub(crate) runs: &'static dyn Runs,
 }
@@ -307,7 +307,7 @@ impl Context {
         };
         let served = served.filter(|served| served.len() <= SERVED_MAX);
         Details {
-            command: self.setup.command,
+            command: self.setup.code.command,
             serves_only: served.map(|served| served.iter().map(short).collect()),
             accepts_files: queue.trusted.is_some() || self.settings.files_from_anybody,
             waits_for_quota: large::waits_for_capacity(queue.entries()),

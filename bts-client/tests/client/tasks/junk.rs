@@ -79,7 +79,7 @@ async fn junk_neither_occupies_an_id_nor_hides_a_task() -> Tested {
     assert_matches!(tasks.task("a").info().await, Err(Error::TaskGone { .. }));
     assert!(tasks.push_with("good".to_owned(), id("a")).await?.is_new());
     let of_bob: Texts = bob.tasks("q");
-    assert!(!tasks.push_with("late".to_owned(), id("a")).await?.is_new());
+    assert!(!tasks.push_with("good".to_owned(), id("a")).await?.is_new());
     assert!(of_bob.push_with("his".to_owned(), id("a")).await?.is_new());
     assert_eq!(echo_all(&tasks).await?, 2);
     assert_eq!(of_bob.task("alice/a").wait().await?, "good");

@@ -111,9 +111,7 @@ async fn pushes_of_one_id_from_several_clients_add_one_task() {
     let queues = join_all([(); 5].map(|()| queue::<u64, u64>("ids"))).await;
     for round in 0..8 {
         let once = || Push::default().id(format!("order-{round}"));
-        let pushes = (0..)
-            .zip(&queues)
-            .map(|(number, queue)| queue.push_with(number, once()));
+        let pushes = queues.iter().map(|queue| queue.push_with(9, once()));
         let handles: Result<Vec<_>, _> = join_all(pushes).await.into_iter().collect();
         let handles = handles.expect("handles");
         assert_eq!(handles.iter().filter(|handle| handle.is_new()).count(), 1);
@@ -132,6 +130,8 @@ async fn pushes_of_one_id_from_several_clients_add_one_task() {
             .expect("a handle")
     };
     assert!(!again().await.is_new());
+    let other = tasks.push_with(8, Push::default().id("order-0")).await;
+    assert_matches!(other, Err(Error::IdInUse { .. }));
     assert!(tasks.task("order-0").remove().await.expect("an answer"));
     assert!(again().await.is_new());
 }

@@ -122,10 +122,13 @@ async fn push_one(
 }
 
 fn task(number: u64) -> Task {
-    Task {
-        failures: Kind::of(number).failures(),
-        ..Task::plain(number)
+    let mut task = Task::plain(number);
+    task.failures = Kind::of(number).failures();
+    // A repeated push needs the same input.
+    if Kind::of(number) == Kind::Duplicate {
+        task.not_before = std::time::UNIX_EPOCH;
     }
+    task
 }
 
 fn with_id(number: u64) -> Push {

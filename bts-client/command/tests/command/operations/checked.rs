@@ -52,8 +52,15 @@ fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
         0,
         "",
     );
-    let verify =
-        |rest: &str| format!("bts receipt verify --attesters attesters.toml --output a.txt {rest}");
+    let bare = "bts receipt verify --attesters attesters.toml --output a.txt";
+    let verify = |rest: &str| format!("{bare} --queue q {rest}");
+    for (queue, code, text) in [
+        ("", 2, "--queue"),
+        ("--queue other", 1, "queue mismatch"),
+        ("--any-queue", 0, "verified"),
+    ] {
+        site.expect(&format!("{bare} a.json --task 91 {queue}"), code, text);
+    }
     site.expect(
         &verify("a.json --task 91"),
         0,
@@ -66,11 +73,6 @@ fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
         "only 2 of the attesters",
     );
     site.expect(&verify("a.json --task 91 --agree 1"), 2, "a majority");
-    site.expect(
-        &verify("a.json --task 91 --queue other"),
-        1,
-        "queue mismatch",
-    );
     site.expect(&verify("/dev/zero --task 91"), 1, "too long");
     site.expect(&verify("absent --task 91"), 2, "cannot read absent");
 }
@@ -133,7 +135,8 @@ async fn verify_tells_a_number_from_its_text() -> Outcome {
         ("--task-type bool", 2, "does not match"),
         ("--task-type int --output-type int", 0, "verified"),
     ] {
-        let verify = "bts receipt verify a.json --attesters attesters --task 7 --output a.txt";
+        let verify =
+            "bts receipt verify a.json --queue q --attesters attesters --task 7 --output a.txt";
         site.expect(&format!("{verify} {types}"), code, text);
     }
     Ok(())
@@ -165,8 +168,9 @@ async fn verify_needs_the_type_of_a_rust_task_only_if_it_matters() -> Outcome {
             0,
             "",
         );
-        let verify =
-            format!("bts receipt verify a.json --attesters attesters --task {json} --output a.txt");
+        let verify = format!(
+            "bts receipt verify a.json --queue q --attesters attesters --task {json} --output a.txt"
+        );
         site.expect(&verify, code, "");
         site.expect(&format!("{verify} --task-type {kind}"), 0, "verified");
     }

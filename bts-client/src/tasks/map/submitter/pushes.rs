@@ -98,7 +98,7 @@ impl Submitter {
             Some(_) => Form::Parts(1),
             None => Form::Value,
         };
-        task.terms.recipe = input.recipe.clone();
+        task.terms.recipe = input.recipe.clone().or(task.terms.recipe);
         if let Lifetime::Ephemeral { first_input, .. } = self.lifetime {
             task.terms.first_input = Some(first_input.plus(*position));
         }

@@ -78,7 +78,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     let task = &claimed.task;
     check_origin(worker, claimed).await?;
     check_files(worker, claimed).map_err(Obstacle::Declined)?;
-    check_command(worker, task).map_err(Obstacle::Declined)?;
+    check_code(worker, task).await?;
     if task.has_dependencies() {
         Box::pin(check_dependencies(worker, claimed)).await?;
     }
@@ -140,14 +140,26 @@ fn check_files(worker: &Context, claimed: &Stored) -> Result<(), String> {
     ))
 }
 
-/// Checks that the worker runs the job's command, because the job attributes results to that
-/// command.
-fn check_command(worker: &Context, task: &Task) -> Result<(), String> {
-    let wanted = task.terms.recipe.as_ref().and_then(|recipe| recipe.command);
-    if wanted.is_none() || wanted == worker.setup.command {
+/// Checks that the worker runs the code that the task's map demands.
+async fn check_code(worker: &Context, task: &Task) -> Result<(), Obstacle> {
+    let (code, Some(wanted)) = (&worker.setup.code, &task.terms.recipe) else {
         return Ok(());
+    };
+    let decline = |what| {
+        Err(Obstacle::Declined(format!(
+            "the map has {what}: start the worker with the same, or give both the same label with --command (Rust and Python: `command`)"
+        )))
+    };
+    if wanted.command.is_some() && wanted.command != code.command {
+        return decline("another command");
     }
-    Err("the job has another command: start the worker with the same command".into())
+    if let Some(program) = &wanted.program {
+        let own = Box::pin(worker.queue().programs_of(code, task.terms.form));
+        if !own.await?.contains(program) {
+            return decline("another version of the program, or of a file in its arguments");
+        }
+    }
+    Ok(())
 }
 
 /// The local worker of a job runs only the inputs of that job.

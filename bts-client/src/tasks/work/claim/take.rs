@@ -136,7 +136,7 @@ fn event_for(worker: &Context, task: &Task, token: u64, is_ahead: bool) -> Event
         _ if task.is_finished() => Event::Announce,
         _ => Event::Claim(Claimant {
             worker: worker.name.clone(),
-            command: worker.setup.command,
+            command: worker.setup.code.command,
             token,
             ttl_ms: millis(worker.settings.claim_ttl),
             is_ahead,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bts_client::Error;
 use bts_client::tasks::{
-    Check, Handle, Push, Resume, Stance, TaskOutput, TaskState, Tasks, Verdict,
+    Check, Handle, Push, Resume, Scope, Stance, TaskOutput, TaskState, Tasks, Verdict,
 };
 use bts_client::{Field, PublicKey, Space};
 use bts_cluster::Cluster;
@@ -256,7 +256,7 @@ async fn map_outvotes_a_cheat_and_has_a_receipt_for_each_input() -> Outcome {
             .verdict()
             .and_then(|verdict| verdict.receipt.as_ref())
             .ok_or("a receipt")?;
-        receipt.verify(&attesters, None, &input, &square)?;
+        receipt.verify(&Scope::of_queue("q"), &attesters, None, &input, &square)?;
     }
     map.close().await;
     until(async || total(&queue).await == 0).await;
@@ -287,7 +287,13 @@ async fn output_of_many_mb_and_a_large_input_are_checked() -> Outcome {
         .and_then(|verdict| verdict.receipt)
         .ok_or("a receipt")?;
     let output = Field::from(output);
-    receipt.verify(&[paris.key, oslo.key], None, &input, &output)?;
+    receipt.verify(
+        &Scope::of_queue("q"),
+        &[paris.key, oslo.key],
+        None,
+        &input,
+        &output,
+    )?;
     assert!(ended.result? == output);
     Ok(())
 }
@@ -346,7 +352,13 @@ async fn attesters_agree_on_equal_hash_maps() -> Outcome {
             .await?;
     }
     let receipt = verdict(&task).await.receipt.ok_or("they agree")?;
-    receipt.verify(&[paris.key, oslo.key], None, &99, &squares(99))?;
+    receipt.verify(
+        &Scope::of_queue("q"),
+        &[paris.key, oslo.key],
+        None,
+        &99,
+        &squares(99),
+    )?;
     Ok(())
 }
 

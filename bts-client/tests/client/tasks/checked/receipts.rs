@@ -7,7 +7,7 @@ use bts_client::tasks::ReceiptError::{
     BadSignature, InvalidCheck, Malformed, Mismatch, OtherType, RepeatedSigner, TooFew,
     UnknownSigner,
 };
-use bts_client::tasks::{Check, Push, Receipt};
+use bts_client::tasks::{Check, Push, Receipt, Scope};
 use data_encoding::BASE64;
 use ed25519_dalek::{Signature, VerifyingKey};
 use serde_json::{Value, json};
@@ -27,14 +27,16 @@ async fn receipt_is_refused_unless_it_is_intact_and_about_this_output() -> Outco
         attester.answer(text("out")).await;
     }
     let receipt = verdict(&task).await.receipt.ok_or("a receipt")?;
-    let verified = receipt.verify(&attesters, None, "in", "out")?;
+    let verified = receipt.verify(&Scope::of_queue("q"), &attesters, None, "in", "out")?;
     assert_eq!(
         (&verified.signers[..], verified.id.as_str()),
         (&attesters[..2], "a")
     );
     assert_eq!(verified.submitter, bts_link::hex(&alice.key.0));
     let refusal = |attesters: &[_], agree, task: &str, output: &str| {
-        receipt.verify(attesters, agree, task, output).err()
+        receipt
+            .verify(&Scope::of_queue("q"), attesters, agree, task, output)
+            .err()
     };
     assert_matches!(
         refusal(&attesters, None, "in", "out\n"),
@@ -58,11 +60,11 @@ async fn receipt_is_refused_unless_it_is_intact_and_about_this_output() -> Outco
     );
 
     assert_matches!(
-        receipt.verify(&attesters, None, b"in", "out"),
+        receipt.verify(&Scope::of_queue("q"), &attesters, None, b"in", "out"),
         Err(OtherType { what: "task", .. })
     );
     assert_matches!(
-        receipt.verify(&attesters, None, "in", b"out"),
+        receipt.verify(&Scope::of_queue("q"), &attesters, None, "in", b"out"),
         Err(OtherType { what: "output", .. })
     );
 
@@ -72,7 +74,9 @@ async fn receipt_is_refused_unless_it_is_intact_and_about_this_output() -> Outco
 
 /// `other` is the receipt of another task with the same input and output.
 fn check_changed_copies(genuine: &Value, other: &Value, attesters: &[PublicKey]) -> Outcome {
-    let check = |json: &[u8]| Receipt::from_json(json)?.verify(attesters, None, "in", "out");
+    let check = |json: &[u8]| {
+        Receipt::from_json(json)?.verify(&Scope::of_queue("q"), attesters, None, "in", "out")
+    };
     let changed = |change: &dyn Fn(&mut Value)| {
         let mut json = genuine.clone();
         change(&mut json);
@@ -145,10 +149,12 @@ async fn no_attester_or_submitter_can_change_how_agreed_bytes_are_read() -> Outc
         .and_then(|verdict| verdict.receipt)
         .ok_or("a receipt")?;
     assert_eq!(
-        receipt.verify(&attesters, None, "17", &text("17"))?.signers,
+        receipt
+            .verify(&Scope::of_queue("q"), &attesters, None, "17", &text("17"))?
+            .signers,
         attesters[1..]
     );
-    let untyped = receipt.verify(&attesters, None, &text("17"), "17");
+    let untyped = receipt.verify(&Scope::of_queue("q"), &attesters, None, &text("17"), "17");
     assert_matches!(untyped, Err(OtherType { what: "task", .. }));
     Ok(())
 }
