@@ -70,8 +70,8 @@ pub(crate) enum Command {
     /// $TMPDIR that contains only the task's files, so use absolute paths for your own scripts and
     /// data. The worker declines a task with files unless the worker's own client or a client in
     /// --trust pushed it, because the submitter controls all files in the directory, which may
-    /// include a Makefile or a Python module. A checked task with files also requires --sandbox or
-    /// --wrap, which hide the worker's key from the program.
+    /// include a Makefile or a Python module. Another client's files also require --sandbox or
+    /// --wrap, which hide the worker's key from the program, or else --expose-key.
     ///
     /// The first Ctrl-C or SIGTERM starts a graceful shutdown: running tasks may finish within
     /// --grace. After that time or a second signal, the tasks return to the queue. From the first
@@ -316,10 +316,13 @@ pub(crate) struct DebugOptions {
 pub(crate) struct WorkOptions {
     /// The name of the queue
     pub(super) queue: String,
-    /// Run only tasks that these clients or this client submitted, and accept their files. Each
-    /// client is a name, a public key or a certificate file
+    /// Run only tasks that these clients or this client submitted. Their files also need
+    /// --sandbox, --wrap or --expose-key. Each client is a name, a public key or a certificate file
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
     pub(super) trust: Vec<String>,
+    /// All tasks have files, so fail at once if those of --trust would be declined
+    #[arg(long, hide = true)]
+    pub(super) expect_files: bool,
     #[command(flatten)]
     pub(super) working: Working,
     #[command(flatten)]

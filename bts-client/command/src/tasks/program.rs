@@ -20,14 +20,16 @@ use crate::process::pipes::{OUTLIVED, Pipes, Reader, copy, write};
 use crate::process::run::{Observer, check_size, describe, run};
 use crate::process::tree::{Placement, ProcessTree};
 
+pub(super) const NEEDS_WRAPPER: &str = "another client's files could read this client's key, and change this user's files: start the command with --sandbox or --wrap, or accept that with --expose-key";
+
 #[derive(Clone)]
 pub(super) struct Program {
     line: CommandLine,
     /// The resolved path of the program. A task's files must not replace the program.
     pub(super) path: PathBuf,
     wrapper: Option<Arc<Wrapper>>,
-    /// Whether the program may run the files of a checked task.
-    may_attest_files: bool,
+    /// Whether the program may run the files of other clients.
+    pub(super) may_run_foreign_files: bool,
     size_limit: u64,
     /// The worker's client key.
     me: PublicKey,
@@ -106,7 +108,7 @@ impl Program {
         Ok(Self {
             line,
             path,
-            may_attest_files: wrapper.is_some() || wrapping.expose_key,
+            may_run_foreign_files: wrapper.is_some() || wrapping.expose_key,
             wrapper: wrapper.map(Arc::new),
             size_limit: space.size_limit(),
             me: client.public_key(),
@@ -124,8 +126,9 @@ impl Program {
             .as_ref()
             .map(std::path::absolute)
             .transpose()?;
-        if task.is_checked && directory.is_some() {
-            self.check_key_is_safe().map_err(io::Error::other)?;
+        if task.has_input_files() {
+            self.check_wrapper(task.submitter)
+                .map_err(io::Error::other)?;
         }
         let variables = Variables {
             id: &task.id,
@@ -175,8 +178,9 @@ impl Program {
         attempt: &Attempt,
     ) -> Result<Outcome<Vec<u8>>, Outcome<Vec<u8>>> {
         self.check_files(attempt).map_err(Outcome::Declined)?;
-        if attempt.is_checked() && attempt.directory().is_some() {
-            self.check_key_is_safe().map_err(Outcome::Declined)?;
+        if !attempt.files().is_empty() {
+            self.check_wrapper(attempt.submitter())
+                .map_err(Outcome::Declined)?;
         }
         let task = self.bytes_for(input, attempt.is_line(), attempt.is_checked());
         let task = task.map_err(Outcome::Failed)?;
@@ -194,11 +198,11 @@ impl Program {
         Ok(ran.map_err(not_started)?.outcome)
     }
 
-    /// Fails if a checked task's files could read the worker's key. These files often come from a
-    /// third party, and a program such as `make` executes them.
-    fn check_key_is_safe(&self) -> Result<(), String> {
-        let why = "the task is checked, and its files could read the key that signs receipts: start the command with --sandbox or --wrap, or accept that with --expose-key";
-        self.may_attest_files.then_some(()).ok_or(why.into())
+    /// Fails unless the program may run among this submitter's files. A program such as `make`
+    /// executes them.
+    fn check_wrapper(&self, submitter: PublicKey) -> Result<(), String> {
+        let is_allowed = self.may_run_foreign_files || submitter == self.me;
+        is_allowed.then_some(()).ok_or(NEEDS_WRAPPER.into())
     }
 
     /// Rejects another client's task if an uploaded file would shadow a local file that the command

@@ -10,7 +10,7 @@ use bts_link::telemetry::diagnostics::{self, FLUSH_TIMEOUT};
 use serde_json::json;
 
 use super::args::WorkOptions;
-use super::program::Program;
+use super::program::{NEEDS_WRAPPER, Program};
 use super::terminal::{self, counted};
 use crate::authors;
 use crate::exit::{Exit, Failure};
@@ -75,7 +75,12 @@ pub(super) async fn run(
     }
     // Names are resolved only now, because the client has fetched the current cluster file.
     if !options.trust.is_empty() {
-        queue = queue.trust(authors::resolve_all(client, &options.trust)?);
+        let trusted = authors::resolve_all(client, &options.trust)?;
+        let has_others = trusted.iter().any(|key| *key != client.public_key());
+        if options.expect_files && has_others && !runner.program.may_run_foreign_files {
+            return Err(Failure::new(Exit::Usage, NEEDS_WRAPPER));
+        }
+        queue = queue.trust(trusted);
     }
     printer::set_bar_message("waiting for tasks");
     let worker = options.working.apply(queue.worker());

@@ -99,8 +99,8 @@ pub(super) struct SandboxOptions {
         conflicts_with = "sandbox"
     )]
     wrap: Option<String>,
-    /// Run checked tasks with files even though their programs can read the key, and could
-    /// therefore sign any receipt
+    /// Run the files of other clients without a wrapper that hides the key. These clients can then
+    /// act as this client, sign its receipts, and do whatever this user can
     #[arg(long, requires = "program", conflicts_with = "sandbox")]
     pub(super) expose_key: bool,
 }

@@ -257,7 +257,7 @@ def task_has_its_result_files_and_dependencies(page):
     expect(page.locator("#title h2")).to_have_text(f"align (sample={ATTACK})")
 
     program = f"echo '{ATTACK}' | tee report.txt >&2; head -c 100000 /dev/zero"
-    with running(*as_client("worker-1"), *tasks, "work", ATTACK, "--trust", "alice", "--", "sh", "-c", program):
+    with running(*as_client("worker-1"), *tasks, "work", ATTACK, "--trust", "alice", "--expose-key", "--", "sh", "-c", program):
         expect(page.locator("#output")).to_contain_text("Binary, 100.0 kB")
     expect(page.locator("#logs pre")).to_have_text(ATTACK)
     assert download(page, page.locator("#output").get_by_text("Download")).read_bytes() == bytes(100_000)

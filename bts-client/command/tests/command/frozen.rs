@@ -193,7 +193,7 @@ pub(crate) fn check_contents(site: &Site) {
         0,
         "",
     );
-    let work = "eve tasks work jobs --trust bob --until-empty -- sh -c '[ ! -e in ] || cat in; echo $0' {}";
+    let work = "eve tasks work jobs --trust bob --expose-key --until-empty -- sh -c '[ ! -e in ] || cat in; echo $0' {}";
     site.expect(work, 0, "");
     let ids = "running blocked failed cancelled expired waiting";
     let results = "running\nblocked\nfailed\ncancelled\nexpired\n1\n2\n3\nwaiting\n";

@@ -127,16 +127,15 @@ fn link_of_a_task_reveals_no_directory_of_the_host() {
 }
 
 #[test]
-fn checked_task_with_files_is_declined_without_a_wrapper() {
+fn files_of_another_client_are_declined_without_a_wrapper() {
     let site = Site::start();
-    let script = r#"echo text > in; echo x | push q --id a --attesters alice --file in
-        start work q -- sh -c "touch $PWD/ran"; worker=$w
-        eventually 'bts tasks show q a | grep -e "--sandbox or --wrap"'; kill $worker; wait $worker
-        code bts tasks debug q a -- sh -c "touch $PWD/ran" 2> errors; grep -c -e --sandbox errors
-        echo y > inputs; input=inputs start map r --attesters alice --file in -- sh -c "touch $PWD/ran"
-        eventually 'grep -e "--sandbox or --wrap" log'; [ ! -e ran ]
-        echo z | bts tasks map s --attesters alice --file in --expose-key -- cat in"#;
-    step(&site, script, "code 2\n1\ntext\n");
+    let script = r#"echo text > in; echo x | bob tasks push q --id a --file in
+        echo x | bob tasks push q --id b --file in --attesters alice; start work q --trust bob -- sh -c "touch $PWD/ran"
+        for id in a b; do eventually "bob tasks show q $id | grep -e '--sandbox or --wrap'"; done; kill $w; wait $w
+        code bts tasks debug q bob/a --trust bob -- sh -c "touch $PWD/ran" 2> errors; grep -c -e --sandbox errors; [ ! -e ran ]
+        code work q --trust bob --expect-files -- true 2> errors; bts tasks debug q bob/a --trust bob --expose-key -- cat in 2> errors
+        echo z | bts tasks map s --attesters alice --file in -- cat in"#;
+    step(&site, script, "a\nb\ncode 2\n1\ncode 2\ntext\ntext\n");
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::site::Site;
 /// `worker NAME QUEUE ...` starts a worker of that client for alice, in a directory of its own. Its
 /// tasks run below `tmp`.
 const WORKER: &str = r#"mkdir tmp; export TMPDIR=$PWD/tmp; site=$(dirname $PWD)
-    worker() { who=$1; shift; (cd "$(mktemp -d $site/XXXXXX)"; exec bts --config $site/$who.toml tasks work --trust alice "$@") >> worked 2>> log & w=$!; }
+    worker() { who=$1; shift; (cd "$(mktemp -d $site/XXXXXX)"; exec bts --config $site/$who.toml tasks work --trust alice --expose-key "$@") >> worked 2>> log & w=$!; }
     no_directories() { eventually '[ -z "$(find tmp -mindepth 2)" ]'; }
 "#;
 
@@ -125,8 +125,8 @@ fn shell_symbolic_links_lead_nowhere() {
 #[test]
 fn shell_receipt_covers_files_and_only_the_submitter_reads_the_log() {
     let site = Site::with_processes(1, "", "");
-    let script = r#"echo source > in; for it in alice bob; do worker $it q --expose-key -- sh -c 'echo private >&2; rev in > out; echo ok'; done
-        worker eve q --expose-key -- sh -c 'echo back door > out; echo ok'; worker bob bad -- sh -c 'echo private >&2; exit 3'
+    let script = r#"echo source > in; for it in alice bob; do worker $it q -- sh -c 'echo private >&2; rev in > out; echo ok'; done
+        worker eve q -- sh -c 'echo back door > out; echo ok'; worker bob bad -- sh -c 'echo private >&2; exit 3'
         echo x | push q --id a --attesters alice,bob,eve --file in --return out
         bts tasks wait q a --return out --receipt receipt > result 2> errors; cat out
         eventually 'bts tasks show q a | grep differed | grep eve'

@@ -112,7 +112,7 @@ fn shell_closed_pipe_is_no_success() {
 fn shell_job_returns_ten_times_the_quota_although_it_is_killed() {
     let site = Site::with_processes(1, "", FILE_QUOTA);
     let script = r#"run="echo \$0 >> $PWD/ran; yes \$0 | head -c 200000 | tee \$0.a > \$0.b"
-        bts --config ../bob.toml tasks work q -j 2 --trust alice -- sh -c "$run" {} > out 2> worker.log &
+        bts --config ../bob.toml tasks work q -j 2 --trust alice --expose-key -- sh -c "$run" {} > out 2> worker.log &
         job() { exec bts tasks map q --job j -j 0 --return {}.a --return {}.b "$@" -- sh -c "$run" {} < in 2> log; }
         seq 100 > in; (job) & w=$!; eventually 'test -e 3.a'; kill -9 $w; eventually 'bts tasks ls 2>&1 | grep "the tasks of alice wait"'
         seq 100 | tac > in; (job --resume); cat *.a *.b | wc -c; wc -l < ran; for n in 1 50 100; do tail -n 2 $n.b | head -n 1; done
@@ -166,7 +166,7 @@ fn shell_task_that_waits_for_quota_holds_none() {
         echo x | push other --id blocker --file blocker; echo x > in; input=in; start map q --file a --file b -- true
         eventually 'grep "waiting for free capacity" log'; echo x | push other --id c --file c; kill -0 $w; bts tasks clear other > out; wait $w
         echo x | push other --id blocker --file blocker; echo x | bob tasks push q --id y --return a --return b --results r > out
-        start work q --trust bob -- cp $PWD/a $PWD/b .; eventually 'grep "waiting for free capacity" log'
+        start work q --trust bob --expose-key -- cp $PWD/a $PWD/b .; eventually 'grep "waiting for free capacity" log'
         echo x | push other --id c --file c; bts tasks clear other > out; bob tasks wait q y --results r; cmp r/y/files/b b"#;
     step(&site, script, "");
 }

@@ -283,9 +283,9 @@ class Executor(RealExecutor):
     async def _advice(self, queue: str, is_checked: bool) -> str:
         """Explain how to start a worker for a job. The advice proposes no client name, because any client can serve a queue."""
         option = "" if queue == QUEUE else f" --queue {queue}"
-        start = f"bts-snakemake-worker --trust {self._client.name}{option}"
+        start = f"bts-snakemake-worker --trust {self._client.name}{option} --sandbox"
         if is_checked:
-            return f". Each attester must run: {start} --sandbox"
+            return f". Each attester must run: {start}"
         return f". Only {_listed(self._workers)} may run your jobs. Add --bts-workers CLIENT,... to name others, who must run: {start}"
 
     async def _failure(self, job, plan: Plan, handle: bts.aio.Handle, error: bts.TaskError, is_checked: bool) -> _Failed:

@@ -22,10 +22,10 @@ def main() -> None:
     cache = Path(os.environ.get("XDG_CACHE_HOME") or os.path.expanduser("~/.cache"), "bts-snakemake")
     parser.add_argument("--trust", metavar="CLIENTS", required=True, help="the submitters, separated by commas; their workflows may run any code here")
     parser.add_argument("--queue", default=QUEUE, help="the queue to serve (default: %(default)s)")
-    parser.add_argument("--sandbox", action="store_true", help="hide the key, the home directory and the network from the jobs; checked rules need this")
+    parser.add_argument("--sandbox", action="store_true", help="hide the key, the home directory and the network from the jobs; the jobs of other clients need this, --wrap or --expose-key")
     parser.add_argument("--software", metavar="DIR", type=Path, default=cache, help="keep each submitter's conda environments and images here (default: %(default)s)")
     options, others = parser.parse_known_args()
-    arguments = ["tasks", "work", options.queue, "--trust", options.trust, *others]
+    arguments = ["tasks", "work", options.queue, "--trust", options.trust, "--expect-files", *others]
     conda = _conda_installation()
     if conda:
         os.environ["PATH"] = os.pathsep.join([os.environ.get("PATH", os.defpath), str(conda / "condabin")])

@@ -40,6 +40,11 @@ pub struct Fetched {
 }
 
 impl Fetched {
+    /// Returns whether the submitter has uploaded anything into the directory.
+    pub fn has_input_files(&self) -> bool {
+        (self.manifest.as_ref()).is_some_and(|manifest| !manifest.files.is_empty())
+    }
+
     /// Validates the files to return, as a worker does after a success. Returns the reason if the
     /// attempt would fail.
     ///
