@@ -67,6 +67,7 @@ pub mod admin;
 pub mod backup;
 mod client;
 mod config;
+mod custody;
 mod driver;
 mod entries;
 mod error;
@@ -97,6 +98,8 @@ pub use bts_core::ids::{BadPublicKey, PublicKey, ReplicaId};
 pub use bts_link::Route;
 pub use client::{Client, ReplicaStatus};
 pub use config::Config;
+#[doc(hidden)]
+pub use custody::Safekeeper;
 pub use entries::lease::Lease;
 pub use entries::page::{Cursor, Page};
 pub use entries::removal::Removal;

@@ -10,6 +10,7 @@ mod keys;
 pub mod options;
 mod output;
 mod process;
+mod safekeeping;
 mod seal;
 mod syntax;
 mod tasks;
@@ -43,6 +44,7 @@ use web::console;
 pub use args::help::ExternalCommand;
 pub use bts_link::telemetry::diagnostics;
 pub use process::program::set_command;
+pub use process::sentinel::Sentinel;
 #[cfg(unix)]
 pub use process::tree::watchdog::Descendants;
 
@@ -194,15 +196,15 @@ async fn connect_and_execute(
         | Command::Tasks(tasks::Command::Work(_)) => Client::start(config)?,
         _ => Client::connect(config).await?,
     };
-    let done = tokio::select! {
-        done = execute(args, &client, output) => done,
-        () = interrupted(), if !args.command.handles_interruption() => {
-            Err(Failure::interrupted())
+    let command = async {
+        tokio::select! {
+            done = execute(args, &client, output) => done,
+            () = interrupted(), if !args.command.handles_interruption() => {
+                Err(Failure::interrupted())
+            }
         }
     };
-    // Completes interrupted operations. If one has taken a tuple, the client puts the tuple back.
-    client.close().await;
-    done
+    safekeeping::run(&client, Box::pin(command), args.given_timeout(), output).await
 }
 
 async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, Failure> {

@@ -683,8 +683,8 @@ class Space:
         Raises:
             ValueError: `parties` is less than 1.
             TimeoutError: too few processes arrived within the `timeout` of the space.
-            bts.Error: as for any write. The client withdraws its arrival. With `may_take_effect`, or if you cancel the call, the arrival
-                may still count.
+            bts.Error: as for any write. The client withdraws its arrival, as it does if you cancel the call. With
+                `may_take_effect`, the arrival may still count.
         """
         if parties < 1:
             raise ValueError(f"parties must be at least 1, not {parties}")

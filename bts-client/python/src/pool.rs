@@ -7,10 +7,11 @@
 use std::os::fd::{IntoRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bts_client::tasks::{self, Attempt, Outcome, Runner, Stopper};
 use bts_client::{Client, Effect, Error, Field};
+use bts_command::Sentinel;
 use pyo3::prelude::*;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -26,6 +27,8 @@ const FAILED_STARTS_MAX: u32 = 3;
 const FAILED_START_PAUSE: Duration = Duration::from_millis(300);
 /// The maximum number of pipelined inputs after the first input of a request.
 const PIPELINED_INPUTS_MAX: usize = 128;
+/// A shorter call is not checked for a signal, because the check would slow it down noticeably.
+const UNWITNESSED_MAX: Duration = Duration::from_millis(1);
 /// How long a worker waits for the cluster before it logs a warning.
 const QUIET_TIME: Duration = Duration::from_secs(3);
 
@@ -67,6 +70,7 @@ struct Pool {
     events: mpsc::UnboundedSender<Result<Event, Failure>>,
     stopper: Stopper,
     calls_max: usize,
+    sentinel: Sentinel,
     /// Why the pool has stopped the worker.
     failure: Mutex<Option<Failure>>,
 }
@@ -109,6 +113,7 @@ impl Worker {
             events: sender,
             stopper: stopper.clone(),
             calls_max,
+            sentinel: Sentinel::new(),
             failure: Mutex::default(),
         });
         runtime.spawn(pool.serve(client, worker.slots(slots)));
@@ -267,6 +272,7 @@ impl Runner<Field, Field> for Slot {
     async fn run(&mut self, input: Field, attempt: &Attempt) -> Outcome<Field> {
         loop {
             let later = std::mem::take(&mut self.later);
+            let (witness, began) = (self.pool.sentinel.witness(), Instant::now());
             let running = async { self.ready_child().await.run(&input, attempt, &later).await };
             let answer = tokio::select! {
                 biased;
@@ -277,6 +283,9 @@ impl Runner<Field, Field> for Slot {
                 Some(Answer::Outcome(outcome)) => {
                     self.calls_left -= 1;
                     self.ran_ahead += usize::from(self.is_ahead());
+                    if began.elapsed() > UNWITNESSED_MAX && witness.saw_signal().await {
+                        return Outcome::Failed(Sentinel::SIGNALLED.into());
+                    }
                     return outcome;
                 }
                 Some(Answer::NeedsNewChild) => self.calls_left = 0,

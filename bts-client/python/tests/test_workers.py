@@ -39,6 +39,13 @@ WORKER = """
             os.abort()
         if what == "pid":
             return os.getpid()
+        if what == "save on SIGTERM":
+            received = []
+            signal.signal(signal.SIGTERM, lambda *_: received.append(1))
+            print(os.getpid())
+            while not received:
+                time.sleep(0.01)
+            return "partial"
         if what == "wait for file":
             print("started")
             while not os.path.exists("file"):
@@ -214,6 +221,18 @@ def test_first_signal_lets_the_task_finish(push, start, tmp_path):
     (tmp_path / "file").touch()
     assert worker.communicate()[0] == "1 0 0\n" and worker.returncode == 0
     assert (running.result(), later.info().state) == ("finished", "waiting")
+
+
+def test_function_that_is_signalled_with_its_worker_delivers_no_result(push, start, tmp_path):
+    running, worker = push("save on SIGTERM"), start()
+    child = worker.stdout.readline().strip()
+    worker.terminate()
+    eventually(lambda: "stopping" in (tmp_path / "log").read_text())
+    children = {it for thread in Path(f"/proc/{worker.pid}/task").iterdir() for it in (thread / "children").read_text().split()}
+    for it in *(children - {child}), child:
+        os.kill(int(it), signal.SIGTERM)
+    worker.communicate()
+    assert (running.info().state, running.info().attempts) == ("waiting", 0)
 
 
 @pytest.mark.parametrize(

@@ -32,6 +32,7 @@ use crate::client::local_queues::LocalQueues;
 use crate::client::transfers::Transfers;
 use crate::config::transitions::Follower;
 use crate::config::{Config, Timeout};
+use crate::custody::{Custodies, Safekeeper};
 use crate::driver::Driver;
 use crate::driver::connection::printable;
 use crate::driver::operation::{
@@ -89,6 +90,9 @@ pub(crate) struct Shared {
     /// Lets `close` wait for taken tuples. Each tuple holds a token until the caller receives the
     /// tuple, or until the tuple is back in the space.
     pub(crate) undelivered: TaskTracker,
+    pub(crate) custodies: Custodies,
+    /// Tracks the withdrawals from barriers. It is closed, so that a wait ends whenever it is empty.
+    pub(crate) withdrawals: TaskTracker,
     /// The pending increments of counters, and the pending appends to logs.
     pub(crate) additions: Queues<i64, i64>,
     pub(crate) appends: Queues<NewTuple, u64>,
@@ -258,12 +262,15 @@ impl Client {
         });
         let table = Arc::new(ConnectionTable::new(config.cluster.clone()));
         let (commands, received) = Commands::channel();
+        let (custodies, withdrawals) = (Custodies::default(), TaskTracker::new());
+        withdrawals.close();
         let driver = Driver::new(
             config.identity.clone(),
             session,
             Arc::clone(&table),
             machine,
             Follower::new(config.transitions.clone()),
+            custodies.clone(),
         )
         .map_err(cannot_start)?;
         let (running, warning) = (driver.run(received), warn_of_expiry(Arc::clone(&config)));
@@ -282,6 +289,8 @@ impl Client {
             runtime: runtime::Handle::current(),
             shutdown: Shutdown::default(),
             undelivered: TaskTracker::new(),
+            custodies,
+            withdrawals,
             additions: Queues::default(),
             appends: Queues::default(),
             local_queues: LocalQueues::default(),
@@ -419,6 +428,20 @@ impl Client {
         // If the driver has ended, or if this is a forked process, there is nothing to close.
         if let Ok(closing) = closing {
             let _ = closing.await;
+        }
+    }
+
+    /// Begins to track the tuples that may exist only in this process.
+    #[doc(hidden)]
+    pub fn safekeeper(&self) -> Safekeeper {
+        self.shared.custodies.safekeeper()
+    }
+
+    /// Hands a tuple that the program cannot deliver to the [`safekeeper`](Self::safekeeper).
+    #[doc(hidden)]
+    pub fn strand(&self, space: &str, tuple: &crate::tuple::Tuple) {
+        if let Ok(space) = SpaceName::new(space) {
+            drop(self.shared.custodies.begin(&space, tuple, None));
         }
     }
 }

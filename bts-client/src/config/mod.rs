@@ -45,6 +45,12 @@ impl Timeout {
         }
     }
 
+    /// Returns whether a take whose request is sent ignores this timeout. Only an explicit timeout
+    /// ends such a take, and only if the client could put the tuple back.
+    pub(crate) fn awaits_decision(self, may_insert: bool) -> bool {
+        !(may_insert && matches!(self, Self::Total(_)))
+    }
+
     /// Returns the same timeout, but counting the wait for a match.
     pub(crate) fn including_waits(self) -> Self {
         match self {

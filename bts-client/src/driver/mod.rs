@@ -31,6 +31,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::config::Timeout;
 use crate::config::transitions::Follower;
+use crate::custody::Custodies;
 use crate::error::Effect;
 use crate::error::Error;
 use crate::runtime::calls::CallState;
@@ -105,6 +106,7 @@ pub(crate) struct Driver {
     follower: Follower,
     connections: Connections,
     table: Arc<ConnectionTable>,
+    custodies: Custodies,
     machine: Client,
     outputs: Outputs,
     clock: Clock,
@@ -138,6 +140,7 @@ impl Driver {
         table: Arc<ConnectionTable>,
         machine: Client,
         follower: Follower,
+        custodies: Custodies,
     ) -> Result<Self, LinkError> {
         Ok(Self {
             connections: Connections::open(&identity, &table, session)?,
@@ -148,6 +151,7 @@ impl Driver {
             table,
             machine,
             follower,
+            custodies,
             outputs: Outputs::default(),
             clock: Clock::start(),
             writers: BTreeMap::new(),
@@ -422,6 +426,7 @@ impl Driver {
     fn input(&mut self, input: Input) {
         let now = self.now();
         self.machine.accept(now, input, &mut self.outputs);
+        self.custodies.follow(self.outputs.custody.drain(..));
         for (handle, event) in self.outputs.watched.drain(..) {
             if let Some(events) = self
                 .calls
@@ -464,6 +469,7 @@ impl Driver {
             self.deliver();
             self.machine.sign(self.now(), &mut self.outputs);
         }
+        self.custodies.follow(self.outputs.custody.drain(..));
         let mut encoded = Encoded::default();
         for (replica, mut request) in self.outputs.send.drain(..) {
             if let Some(spans) = &mut self.spans

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bts_core::client::{Handle, Input};
+use bts_core::ids::PublicKey;
 use bts_core::time::{Span, Time};
 use tokio::time::Instant;
 
@@ -64,7 +65,8 @@ impl Driver {
 
     /// Extends the deadline of an operation whose call has made progress, or that only waits for a
     /// match. A wait for a match ends if no quorum has answered the operation, or if no quorum was
-    /// connected for the whole timeout. Returns false if the operation has timed out.
+    /// connected for the whole timeout. A take may wait for its decision. Returns false if the
+    /// operation has timed out.
     fn extend_deadline(&mut self, handle: Handle) -> bool {
         self.update_queued(handle);
         let is_answered = self.machine.answered(handle).len() >= self.size.quorum();
@@ -72,7 +74,17 @@ impl Driver {
         let Some(waiting) = self.calls.get_mut(&handle) else {
             return false;
         };
+        let awaits_decision = self.machine.undecided_take(handle).is_some_and(|found| {
+            let (cluster, me) = (
+                self.table.cluster(),
+                PublicKey(self.identity.identity().key),
+            );
+            let policy = cluster.configuration().policy();
+            (waiting.timeout).awaits_decision(policy.may_insert(&me, found.id.space()))
+        });
         let until = match waiting.timeout {
+            // If the take loses, the timeout applies again.
+            _ if awaits_decision => now + span(WAKE_INTERVAL),
             Timeout::Total(total) => now + span(waiting.call.left_of(total)),
             Timeout::ExceptPauses(total) => now + span(waiting.call.left_except_queued(total)),
             Timeout::ExceptWaiting(timeout) if is_answered => {

@@ -305,7 +305,11 @@ impl Entries {
         };
         match self.run_write(op).await? {
             Outcome::None => Ok(TakeOutcome::Absent),
-            Outcome::Taken(found) => Ok(TakeOutcome::Won(found, None)),
+            Outcome::Taken(found) => {
+                // The decision may have outlasted the default timeout.
+                self.note_wait();
+                Ok(TakeOutcome::Won(found, None))
+            }
             Outcome::Swapped(found, hash) | Outcome::Claimed(found, hash) => {
                 Ok(TakeOutcome::Won(found, Some(hash)))
             }

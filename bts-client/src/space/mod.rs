@@ -90,6 +90,9 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 /// Operations skip these tuples and tuples above the size limit, and log a warning. If unreadable
 /// tuples match, `None` means that no readable tuple matched throughout the operation.
 ///
+/// **A take that was sent** waits for its decision, however long the replicas need. Only an explicit
+/// timeout ends this wait, and only if the client may insert, so that it can put the tuple back.
+///
 /// **Dropping a future** cancels its operation. An `out` or a swap may still take effect. If a
 /// cancelled take still removes a tuple, the client puts the tuple back, which needs the right to
 /// insert. The tuple then has no [author](crate::Authored).

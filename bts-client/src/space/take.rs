@@ -15,6 +15,8 @@
 //! | not decided yet | the state machine, if the take wins | `Op::put_back` |
 //! | won, but the caller's task has not received the tuple | the driver | `Driver::answer` |
 //! | received, but not returned to the program | [`Taken`], which can seal and upload the tuple again | `Taken::put_back` |
+//!
+//! In each case, the tuple is in [custody](crate::custody) until it is back.
 
 use std::sync::{Arc, Mutex};
 
@@ -29,13 +31,16 @@ use super::convert::{CallbackFailure, TypeCheck, check_type, read_tuple};
 use super::encoding::Stream;
 use super::search::{Purpose, Search};
 use super::{Mode, Space};
-use crate::entries::{Entries, TakeOutcome};
-use crate::error::Error;
+use crate::config::Timeout;
+use crate::custody::{Blocks, Ticket};
+use crate::entries::{Entries, Rights, TakeOutcome};
+use crate::error::{Effect, Error, ErrorKind};
+use crate::large::source::Bytes;
 use crate::large::{self, large_bytes};
 use crate::runtime::calls;
 use crate::runtime::mutex::lock;
 use crate::template::{Query, Template};
-use crate::tuple::to_tuple;
+use crate::tuple::{Tuple, to_tuple};
 
 const PRESENT: &str = "only `keep` and `put_back` remove the tuple, and nothing follows them";
 
@@ -249,14 +254,41 @@ impl<M: Mode> Space<M> {
         };
         let space = self.clone();
         let undelivered = self.entries.shared.undelivered.token();
+        let ticket = self.begin_custody(&found.tuple, stream.clone());
+        let _awaiting = ticket.awaited();
         let take = |entries: Entries| async move {
             let _undelivered = undelivered;
-            let won = entries
-                .compare_and_swap(&found.id, found.hash, None)
-                .await?;
-            Ok(won.map(|_| Taken::new(space, found, stream)))
+            let won = entries.compare_and_swap(&found.id, found.hash, None).await;
+            let may_have_won = |error: &Error| {
+                error.effect() == Effect::Possible && error.kind() != ErrorKind::Refused
+            };
+            if !won.as_ref().is_err_and(may_have_won) {
+                ticket.end();
+            }
+            Ok(won?.map(|_| Taken::new(space, found, stream)))
         };
-        self.entries.write_in_background(take).await
+        let rights = self
+            .entries
+            .check_rights(&self.entries.name, Rights::Insert);
+        if !self.entries.timeout.awaits_decision(rights.is_ok()) {
+            return self.entries.write_in_background(take).await;
+        }
+        let patient = self.entries.with_timeout(Timeout::Never);
+        let taken = patient.write_in_background(take).await;
+        self.entries.note_wait();
+        taken
+    }
+
+    fn begin_custody(&self, tuple: &Tuple, stream: Option<Stream>) -> Ticket {
+        let stream = stream.map(|(position, bytes)| (position, bytes as Arc<dyn Blocks>));
+        let Entries { shared, name, .. } = &self.entries;
+        shared.custodies.begin(name, tuple, stream)
+    }
+}
+
+impl Blocks for Bytes {
+    fn read(&self, index: u64) -> Result<Vec<u8>, Error> {
+        self.block(index)
     }
 }
 
@@ -330,6 +362,7 @@ impl<M: Mode> Taken<M> {
         let (mut space, undelivered) = (self.space.without_timeout(), self.undelivered.clone());
         space.entries = space.entries.even_if_sealed();
         let stream = self.stream.take();
+        let ticket = space.begin_custody(&new.tuple, stream.clone());
         async move {
             let written = loop {
                 match space.encode_and_write(new.clone(), stream.clone()).await {
@@ -338,6 +371,10 @@ impl<M: Mode> Taken<M> {
                     written => break written,
                 }
             };
+            match written {
+                Ok(_) => ticket.end(),
+                Err(_) => drop(ticket),
+            }
             drop(undelivered);
             written.map(drop)
         }

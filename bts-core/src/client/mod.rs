@@ -26,9 +26,10 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use crate::configuration::Configuration;
-use crate::ids::{ReplicaId, ReplicaSet, RequestId, Session, VersionId};
-use crate::message::{ClientRequest, Refused, Reply};
+use crate::ids::{ReplicaId, ReplicaSet, RequestId, Session, SpaceName, VersionId};
+use crate::message::{ClientRequest, FoundVersion, Refused, Reply};
 use crate::time::{Span, Time};
+use crate::tuple::Tuple;
 use crate::verified::VerifiedRoots;
 
 pub use op::{
@@ -90,6 +91,19 @@ pub struct Outputs {
     pub queued: Vec<(Handle, Span)>,
     /// Faults of replicas, to be logged.
     pub faults: Vec<(ReplicaId, String)>,
+    /// News about the tuples of cancelled takes, each with a number for its operation.
+    pub custody: Vec<(u64, Custody)>,
+}
+
+/// The state of a tuple that may exist only in this client, because the operation that takes it or
+/// puts it back has no caller.
+#[derive(Debug)]
+pub enum Custody {
+    Began(SpaceName, Tuple),
+    /// The operation has ended. If a take has won, the custody of its put-back begins.
+    Ended,
+    /// The client can do no more for the tuple.
+    Failed,
 }
 
 /// The settings of a client.
@@ -118,6 +132,8 @@ pub struct Client {
     running: BTreeMap<OperationId, Running>,
     queued: BTreeMap<OperationId, Queued>,
     handles: BTreeMap<Handle, OperationId>,
+    /// The operations that have begun a [`Custody`], each with whether it puts the tuple back.
+    custodians: BTreeMap<OperationId, bool>,
     /// The times at which operations are to be woken.
     timers: BTreeSet<(Time, OperationId)>,
     /// The replicas of the current configuration that have accepted the client.
@@ -154,6 +170,7 @@ impl Client {
             running: BTreeMap::new(),
             queued: BTreeMap::new(),
             handles: BTreeMap::new(),
+            custodians: BTreeMap::new(),
             timers: BTreeSet::new(),
             accepted_by: ReplicaSet::default(),
             was_admitted: false,
@@ -255,6 +272,13 @@ impl Client {
         all.flat_map(|running| running.answered.clone()).collect()
     }
 
+    /// Returns the version that an `in` or `inp` may be removing, because its take request is sent
+    /// but undecided.
+    pub fn undecided_take(&self, handle: Handle) -> Option<&FoundVersion> {
+        let running = self.running.get(self.handles.get(&handle)?)?;
+        running.operation.undecided_take()
+    }
+
     /// Returns the operation to which an open request belongs, unless it runs in the background.
     /// The read of a demand belongs to its oldest take.
     pub fn handle_of(&self, request: RequestId) -> Option<Handle> {
@@ -289,9 +313,16 @@ impl Client {
     }
 
     fn on_cancel(&mut self, now: Time, handle: Handle, out: &mut Outputs) {
+        let at_stake = self.undecided_take(handle);
+        let at_stake =
+            at_stake.map(|found| Custody::Began(found.id.space().clone(), found.tuple.clone()));
         let Some(op_id) = self.handles.remove(&handle) else {
             return;
         };
+        if let Some(began) = at_stake {
+            self.custodians.insert(op_id, false);
+            out.custody.push((op_id.0, began));
+        }
         if self.queued.remove(&op_id).is_some() {
             self.shared.window.forget(op_id);
             return out.done.push((handle, Outcome::Cancelled));
@@ -405,6 +436,7 @@ impl Client {
 
     fn end(&mut self, now: Time, op_id: OperationId, outcome: Outcome, out: &mut Outputs) {
         self.shared.on_ended(op_id, now);
+        self.end_custody(op_id, &outcome, out);
         let Some(running) = self.running.remove(&op_id) else {
             return;
         };
@@ -412,6 +444,20 @@ impl Client {
             self.timers.remove(&(timer, op_id));
         }
         self.deliver(running.handle, outcome, out);
+    }
+
+    fn end_custody(&mut self, op_id: OperationId, outcome: &Outcome, out: &mut Outputs) {
+        let Some(is_put_back) = self.custodians.remove(&op_id) else {
+            return;
+        };
+        let news = match outcome {
+            Outcome::Written(..) => Custody::Ended,
+            // The take may have won.
+            Outcome::Refused(Refused::TooOld | Refused::Excluded) => Custody::Failed,
+            _ if is_put_back => Custody::Failed,
+            _ => Custody::Ended,
+        };
+        out.custody.push((op_id.0, news));
     }
 
     /// Passes an outcome to the caller, unless the caller has cancelled the operation.

@@ -5,7 +5,7 @@ use super::operations::{self, Operation, Supply};
 use super::requests::OperationId;
 use super::step::Step;
 use super::window::Queue;
-use super::{Client, Handle, Op, Outcome, Outputs, Running};
+use super::{Client, Custody, Handle, Op, Outcome, Outputs, Running};
 use crate::message::Refused;
 use crate::time::{Span, Time};
 
@@ -40,11 +40,18 @@ impl Client {
 
     /// Begins an operation, or queues it.
     pub(super) fn submit(&mut self, now: Time, handle: Option<Handle>, op: Op, out: &mut Outputs) {
+        let op_id = self.shared.new_operation_id();
+        // The only write without a caller is a put-back.
+        if let (None, Op::Out { space, new }) = (handle, &op) {
+            self.custodians.insert(op_id, true);
+            let began = Custody::Began(space.clone(), new.tuple.clone());
+            out.custody.push((op_id.0, began));
+        }
         if self.is_excluded {
             let outcome = Outcome::Refused(Refused::Excluded);
+            self.end_custody(op_id, &outcome, out);
             return out.done.extend(handle.map(|handle| (handle, outcome)));
         }
-        let op_id = self.shared.new_operation_id();
         self.handles.extend(handle.map(|handle| (handle, op_id)));
         let window = &mut self.shared.window;
         let enter = |queue| window.enter(op_id, queue, op.written_bytes(), now);
@@ -163,7 +170,9 @@ impl Client {
             }
             Err(why) => {
                 self.shared.window.forget(op_id);
-                self.deliver(queued.handle, Outcome::Malformed(why.to_string()), out);
+                let outcome = Outcome::Malformed(why.to_string());
+                self.end_custody(op_id, &outcome, out);
+                self.deliver(queued.handle, outcome, out);
             }
         }
     }

@@ -309,7 +309,12 @@ impl Trial {
         let barrier = self.space.barrier("a", 2);
         let blocked = timeout(SETTLING, barrier.wait()).await;
         ensure(blocked.is_err(), "a barrier waits for all parties")?;
-        ensure(barrier.wait().await? == 0, "an arrival stays counted")?;
+        for _ in 0..5 {
+            let alone = self.cut(barrier.wait()).await;
+            ensure(alone.is_none(), "a dropped wait withdraws")?;
+        }
+        let rounds = tokio::try_join!(barrier.wait(), barrier.wait())?;
+        ensure(rounds == (0, 0), "only the parties that wait count")?;
 
         let space = self.program.client.space("dropped")?;
         let me = self.program.client.public_key();

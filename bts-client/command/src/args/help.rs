@@ -76,7 +76,7 @@ Exit codes:
        certificate, the cluster file or too many connected sessions
   5    no quorum: too few replicas respond
   6    any other failure
-  130  interrupted; a tuple that was being taken is put back;
+  130  interrupted; a tuple that was being taken is put back or saved;
        work and tasks work exit with 0 after Ctrl-C or SIGTERM
   141  tasks map, wait: the reader closed the pipe before the last result
 

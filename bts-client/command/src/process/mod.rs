@@ -5,5 +5,6 @@ pub(crate) mod executable;
 pub(crate) mod pipes;
 pub(crate) mod program;
 pub(crate) mod run;
+pub(crate) mod sentinel;
 pub(crate) mod signals;
 pub(crate) mod tree;

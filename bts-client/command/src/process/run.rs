@@ -10,6 +10,7 @@ use bts_client::Outcome;
 use tokio::process::{ChildStderr, ChildStdout, Command};
 
 use super::pipes::{CHUNK_BYTES, OUTLIVED, Pipes, Reader, take_lines, with_line_feeds, write};
+use super::sentinel::Sentinel;
 use super::tree::{Placement, ProcessTree, shell_code};
 use crate::output::{for_terminal, printer};
 
@@ -21,6 +22,8 @@ const RETRY_AFTER: i32 = 75;
 const TAIL_BYTES: usize = 4000;
 /// How long a program may clean up between SIGTERM and SIGKILL.
 const STOP_TIME: Duration = Duration::from_secs(3);
+
+static SENTINEL: Sentinel = Sentinel::new();
 
 /// The attempt for which a program runs. Only tasks store what a running program prints.
 pub(crate) trait Observer: Sync {
@@ -56,8 +59,8 @@ pub(crate) struct Ran {
     pub(crate) code: Option<u8>,
 }
 
-/// Runs a command, whose stdin is a pipe if it reads `input`. A program that was stopped has failed,
-/// whatever its exit code, because its output may be incomplete.
+/// Runs a command, whose stdin is a pipe if it reads `input`. A program that was stopped, or was
+/// signalled with its worker, has failed, whatever its exit code, because its output may be incomplete.
 pub(crate) async fn run(
     mut command: Command,
     input: &[u8],
@@ -65,6 +68,7 @@ pub(crate) async fn run(
     observer: &impl Observer,
 ) -> io::Result<Ran> {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let witness = SENTINEL.witness();
     // Ctrl-C must reach only the worker, which lets the program finish.
     let mut tree = ProcessTree::start(&mut command, Placement::Isolated)?;
     observer.on_tail(String::new());
@@ -84,6 +88,9 @@ pub(crate) async fn run(
             && !pipes.drain(&mut tree, observer.directory()).await
         {
             status = Err(io::Error::other(OUTLIVED));
+        }
+        if status.is_ok() && witness.saw_signal().await {
+            status = Err(io::Error::other(Sentinel::SIGNALLED));
         }
         drop(tree);
         pipes.exited.cancel();

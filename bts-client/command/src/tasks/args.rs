@@ -76,7 +76,8 @@ pub(crate) enum Command {
     /// The first Ctrl-C or SIGTERM starts a graceful shutdown: running tasks may finish within
     /// --grace. After that time or a second signal, the tasks return to the queue. From the first
     /// signal on, neither a failure nor the worker's death counts against a task, but an exceeded
-    /// time limit does. To stop a program, the worker sends SIGTERM to the program and its
+    /// time limit does. If the signal also reaches the worker's children, as under Slurm, their
+    /// tasks return whatever the exit codes. To stop a program, the worker sends SIGTERM to the program and its
     /// children, and SIGKILL 3 seconds later. If the worker dies, even by SIGKILL, its programs and
     /// their children are killed too, which requires /bin/sh.
     ///

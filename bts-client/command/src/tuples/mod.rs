@@ -84,8 +84,10 @@ pub(crate) async fn run<M: Mode>(
             // The old tuple cannot be put back, because other clients may have seen the
             // replacement.
             let printed = taker.lines(swap.authors, old.as_slice());
-            printed.map_err(|failure| {
-                taker.with_tuples(failure, "the swap stays in effect", old.as_slice())
+            printed.map_err(|mut failure| {
+                old.inspect(|old| client.strand(space.name(), &old.value));
+                failure.message += "\nthe swap stays in effect";
+                failure
             })
         }
         TupleCommand::Work(options) => options.run(client, space, output).await,
@@ -229,16 +231,11 @@ impl Printer<'_> {
         wanted: Wanted,
     ) -> Result<Exit, Failure> {
         let mut printed = Ok(Exit::NotFound);
-        let mut unprinted = Vec::new();
         let print = |found| {
             if printed.is_ok() {
                 printed = self.found(read, std::slice::from_ref(&found));
             }
-            if printed.is_err() {
-                unprinted.push(found);
-                return Err(());
-            }
-            Ok(())
+            printed.as_ref().map(drop).map_err(drop)
         };
         let query = query(read)?;
         let taken = match wanted {
@@ -252,20 +249,11 @@ impl Printer<'_> {
                 failure.message += "\neach tuple that was not printed is back in the space";
                 Err(failure)
             }
-            (Err(failure), Err(error)) => {
-                let why = format!("cannot put the tuples back: {error}");
-                Err(self.with_tuples(failure, &why, &unprinted))
+            (Err(mut failure), Err(error)) => {
+                failure.message += &format!("\ncannot put the tuples back: {error}");
+                Err(failure)
             }
         }
-    }
-
-    /// Adds tuples that may exist nowhere else to an error message.
-    fn with_tuples(&self, mut failure: Failure, why: &str, tuples: &[Authored<Tuple>]) -> Failure {
-        failure.message += &format!("\n{why}");
-        for tuple in tuples {
-            failure.message += &format!("\nthe tuple was: {}", self.output.show(&tuple.value));
-        }
-        failure
     }
 
     fn found(&self, read: &Read, found: &[Authored<Tuple>]) -> Result<Exit, Failure> {

@@ -29,5 +29,6 @@ mod shell_resume;
 mod shell_tasks;
 mod site;
 mod unchanged;
+mod undecided;
 mod up;
 mod user_files;

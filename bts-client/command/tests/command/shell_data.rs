@@ -33,9 +33,9 @@ fn shell_taken_tuples_that_cannot_be_printed_go_back() {
             "6\n6\n6\n(1)\n(2)\n",
         ),
         (
-            "bts out '(3)'; { yes; bts swap '(_)' '(4)' 2> errors; } | true; grep -c 'was: (3)' errors",
+            "bts out '(3)'; { yes; bts swap '(_)' '(4)' 2> errors; } | true; grep -c '(3)' errors; cat $(grep -o '/.*tuples$' errors)",
             0,
-            "1\n",
+            "0\n(3)\n",
         ),
     ]);
 }

@@ -104,6 +104,13 @@ fn shell_program_that_fails_while_its_worker_stops_uses_no_attempt() {
         start work q -- sh -c 'trap "sleep 3; exit 143" TERM; echo $$ > pid; sleep 100 & wait'
         eventually 'test -s pid'; kill $w; eventually 'grep stopping log'; kill $(cat pid); wait $w; counts q"#;
     step(&site, script, "q 0 0 1 0 0 0 0 0\n");
+    // Slurm signals all processes, and the program exits with 0.
+    let script = r#"half='trap "echo \"(2)\"; exit 0" TERM; echo $$ > pid; touch began; sleep 100 & wait'; bts out '(1)'
+        stop() { eventually 'test -e began'; rm began; kill $w; eventually 'grep stopping log'
+            for it in $(cat /proc/$w/task/*/children); do [ $it = $(cat pid) ] || kill $it; done; kill -s TERM -- -$(cat pid); wait $w; }
+        start work q -- sh -c "$half"; stop; counts q
+        bts work '(1)' -- sh -c "$half" > out 2> log & w=$!; stop; bts rd '(_)'"#;
+    step(&site, script, "q 0 0 1 0 0 0 0 0\n(1)\n");
 }
 
 #[test]

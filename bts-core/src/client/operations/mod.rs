@@ -81,6 +81,11 @@ pub(super) trait Operation: Debug + Send {
 
     fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled;
 
+    /// See [`Client::undecided_take`](super::Client::undecided_take).
+    fn undecided_take(&self) -> Option<&crate::message::FoundVersion> {
+        None
+    }
+
     /// Returns the new events for the caller. Only watches have events.
     fn take_events(&mut self) -> Vec<WatchEvent> {
         Vec::new()

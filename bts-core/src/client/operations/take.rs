@@ -297,6 +297,13 @@ impl Operation for Take {
         matches!(&self.stage, Stage::Taking(attempt, ..) if attempt.abandon_if_old(step))
     }
 
+    fn undecided_take(&self) -> Option<&FoundVersion> {
+        match (&self.with, &self.stage) {
+            (TakeCallback::Check(_), Stage::Taking(_, choice, _)) => Some(choice),
+            _ => None,
+        }
+    }
+
     fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
         self.is_cancelled = true;
         match &mut self.stage {

@@ -44,7 +44,7 @@ paths:
     post:
       operationId: take
       summary: Take a matching tuple, waiting for one
-      description: If the caller disconnects before the response is sent, the tuple stays or is put back. The tuple is lost if the caller never reads the response, or if `bts serve` ends or cannot write the tuple again.
+      description: If the caller disconnects before the response is sent, the tuple stays or is put back. If `bts serve` cannot put it back, it saves the tuple in a file. The tuple is lost if the caller never reads the response, or if `bts serve` is killed.
       requestBody: { $ref: '#/components/requestBodies/Find' }
       responses:
         '200': { $ref: '#/components/responses/Found' }
