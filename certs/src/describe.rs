@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use bts_link::escape::escape;
 use bts_link::{CertificateError, Identity};
 use time::{Duration, OffsetDateTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -60,16 +61,9 @@ impl Description {
 
 impl fmt::Display for Description {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "name:   {}", clean(&self.subject))?;
+        writeln!(f, "name:   {}", escape(&self.subject))?;
         writeln!(f, "key:    {}", self.key)?;
         writeln!(f, "valid:  {} to {}", self.not_before, self.not_after)?;
-        write!(f, "issuer: {}", clean(&self.issuer))
+        write!(f, "issuer: {}", escape(&self.issuer))
     }
-}
-
-/// Replaces control characters, because the certificate is untrusted input.
-fn clean(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { '?' } else { c })
-        .collect()
 }

@@ -15,7 +15,7 @@ from ._blocking import Claim, Client, Handle, Key, Lease, Log, Map, Queue, Space
 from ._checked import verify
 from ._child import Attempt, Declined, GiveUp, RetryAfter, current_attempt
 from ._executor import Executor
-from ._native import Prefix
+from ._native import Prefix, escape
 from ._tasks import Tasks
 from ._tuples import ClaimInfo, Removal
 from ._values import Field, Finished, JobPlan, KeyEvent, KeyInfo, LockInfo, LogPart, Pattern, Progress, QueueInfo, SpaceInfo, TaskInfo, Tuple, Verdict, Versioned, Vote, Worked, WorkerInfo
@@ -45,5 +45,5 @@ __all__ = [
     "QueueInfo", "RefusedError", "Space", "SealingKey", "Stopper", "Stream", "TaskError", "TaskGoneError", "TaskInfo",
     "Tasks", "TimeoutError", "Tuple", "UnfinishedError", "UnreadableError", "Versioned", "Worked", "WorkerInfo", "connect", "current_attempt",
     "KeyInfo", "LockInfo", "LogPart", "SpaceInfo", "ReceiptError", "Verdict", "Vote", "verify", "GiveUp", "RetryAfter", "JobPlan", "TaskSet",
-    "Claim", "KeyEvent", "Prefix", "ClaimInfo", "DeadLetterError", "Removal",
+    "Claim", "KeyEvent", "Prefix", "ClaimInfo", "DeadLetterError", "Removal", "escape",
 ]  # fmt: skip

@@ -414,7 +414,7 @@ class Space:
         """Iterate over all matching tuples. This is not a snapshot: tuples written, taken or swapped meanwhile may be missing.
 
         Raises:
-            UnreadableError: from the stream, for each match that is damaged or too large. You can continue to read.
+            UnreadableError: from the stream, after all other tuples, for each match that is damaged or too large. You can continue to read.
             bts.Error: from the stream, see `Stream`.
         """
         query = Template(template)

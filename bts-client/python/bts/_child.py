@@ -292,7 +292,7 @@ class _Child:
                     raise
                 return b""
             text = traceback_of(error)
-            _log.warning("a task failed:\n%s", text)
+            _log.warning("a task failed:\n%s", _native.escape(text))
             return _native.pack_failure(text, isinstance(error, GiveUp), error.seconds if isinstance(error, RetryAfter) else None)
         return _native.pack_result("" if result is None else result)
 

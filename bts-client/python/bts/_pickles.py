@@ -397,7 +397,7 @@ def loads_outcome(outcome: bytes) -> tuple[Any, BaseException | None]:
 
 def _with_cause(error: BaseException, traceback: str) -> BaseException:
     # This also works for a frozen dataclass, and fails for anything but an exception.
-    vars(BaseException)["__cause__"].__set__(error, _RemoteTraceback(f'\n"""\n{traceback}\n"""'))  # type: ignore[arg-type, unused-ignore]
+    vars(BaseException)["__cause__"].__set__(error, _RemoteTraceback(f'\n"""\n{_native.escape(traceback)}\n"""'))  # type: ignore[arg-type, unused-ignore]
     return error
 
 

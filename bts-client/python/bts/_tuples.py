@@ -94,7 +94,7 @@ def handler(function: Handler, template: Template, loop: asyncio.AbstractEventLo
             return "failed", "cancelled", None
         except BaseException as error:
             text = traceback_of(error)
-            _log.warning("the function of a worker failed:\n%s", text)
+            _log.warning("the function of a worker failed:\n%s", _native.escape(text))
             return "failed", text, error.seconds if isinstance(error, RetryAfter) else None
 
     return handle

@@ -3,6 +3,8 @@
 import builtins
 from collections.abc import Sequence
 
+from ._native import escape
+
 
 class Error(Exception):
     """The base class of all exceptions of BTS.
@@ -31,7 +33,7 @@ class Error(Exception):
         self.may_take_effect = may_take_effect
 
     def __str__(self) -> str:
-        return f"{self.args[0]}\n{self._advice}".rstrip()
+        return escape(f"{self.args[0]}\n{self._advice}".rstrip())
 
 
 class ConfigError(Error):

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{LazyLock, Mutex, Once, OnceLock};
 use std::task::Waker;
 
+use bts_client::text::escape_lines;
 use pyo3::prelude::*;
 use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
@@ -138,7 +139,7 @@ impl<S: Subscriber> Layer<S> for ToPython {
         let mut events = lock(&queue.events);
         let is_first = events.is_empty();
         if events.len() < EVENTS_MAX {
-            events.push((level_of(event.metadata()), text));
+            events.push((level_of(event.metadata()), escape_lines(&text)));
         }
         drop(events);
         HAS_EVENTS.store(true, Ordering::Release);

@@ -41,7 +41,7 @@ mod _native {
         client::Client,
         command,
         convert::Prefix,
-        default_settings,
+        default_settings, escape,
         feed::{Feed, Part},
         flush_diagnostics,
         keys::{Keys, Lease, Log},
@@ -93,6 +93,13 @@ fn print_diagnostic(descriptor: i32, bytes: &[u8]) {
 #[pyfunction]
 fn flush_diagnostics(py: Python<'_>) {
     py.detach(diagnostics::flush);
+}
+
+/// Return another client's text without characters that could manipulate a terminal. Line feeds and
+/// tabs stay, and the others become escapes such as ``\u{1b}``.
+#[pyfunction]
+fn escape(text: &Bound<'_, pyo3::types::PyString>) -> String {
+    bts_client::text::escape_lines(&text.to_string_lossy())
 }
 
 /// Returns the path of the settings that a client uses unless it is given another.

@@ -231,6 +231,18 @@ def test_function_gives_up_or_chooses_the_time_of_its_retry(space):
     assert later.info().state == "scheduled" and later.info().due > time.time() + 3000
 
 
+def test_errors_escape_the_text_of_workers(space):
+    def fail(text):
+        raise bts.GiveUp(text)
+
+    queue = space.queue("q")
+    handle = queue.push("\x1b[2J\u202e")
+    queue.work(fail, until_empty=True)
+    with pytest.raises(bts.TaskError, match=r"\\u\{1b\}\[2J\\u\{202e\}") as raised:
+        handle.result()
+    assert "\x1b[2J\u202e" in raised.value.errors[-1]
+
+
 def test_running_tasks_have_different_slots(space):
     queue, barrier = space.queue("q"), threading.Barrier(3)
     handles = queue.push_all(range(3))

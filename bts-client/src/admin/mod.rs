@@ -36,6 +36,7 @@ use bts_core::reconfiguration::{
 };
 use bts_core::verified::Verifier;
 use bts_link::cluster::{Cluster, ReplicaInfo};
+use bts_link::escape::printable;
 use bts_link::toml_file::{FileError, TomlFile};
 use bts_link::{LinkError, LocalIdentity, Poller, Role};
 use tokio::sync::mpsc;
@@ -44,7 +45,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::config::transitions::{Follower, VerifiedTransition};
 use crate::config::{Config, OPERATION_TIMEOUT, Timeout};
-use crate::driver::connection::printable;
 use crate::error::ErrorKind;
 
 /// Pause between two requests to a replica.
@@ -881,7 +881,7 @@ async fn poll_replica(
 ) {
     loop {
         let reply = poller.request(&request).await;
-        let reply = reply.map_err(|error| printable(&error.to_string()));
+        let reply = reply.map_err(|error| printable(error.to_string()));
         let _ = replies.send((name.clone(), reply)).await;
         sleep(POLL_PAUSE).await;
     }

@@ -21,6 +21,7 @@ use bts_core::message::{Refused, StatusReport};
 use bts_core::time::Span;
 use bts_link::Route;
 use bts_link::cluster::Cluster;
+use bts_link::escape::printable;
 use tokio::runtime;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
@@ -34,7 +35,6 @@ use crate::config::transitions::Follower;
 use crate::config::{Config, Timeout};
 use crate::custody::{Custodies, Safekeeper};
 use crate::driver::Driver;
-use crate::driver::connection::printable;
 use crate::driver::operation::{
     Command, Commands, Completion, Loan, Operation, TimeoutInfo, WatchEvents,
 };
@@ -600,7 +600,7 @@ impl Shared {
         answers.stage = stage;
         for (replica, refused) in answered {
             if let Some(refused) = refused {
-                let reason = printable(&refused.to_string());
+                let reason = printable(refused.to_string());
                 let name = self.connections.cluster().name_at(replica).into();
                 answers.refused.entry(reason).or_default().push(name);
             }
@@ -637,7 +637,7 @@ async fn warn_of_expiry(config: Arc<Config>) {
 
 /// Returns the error for a permanent refusal. A temporary refusal never ends an operation.
 fn refusal_error(refused: &Refused) -> Error {
-    let reason = printable(&refused.to_string());
+    let reason = printable(refused.to_string());
     match refused {
         Refused::TooOld => Error::Forgotten,
         Refused::Excluded => Error::Excluded,

@@ -9,6 +9,7 @@ use bts_core::ids::{ClientId, PublicKey, ReplicaId, Session};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole, PauseQuestion, Reply};
 use bts_link::cluster::{Cluster, ReplicaInfo};
+use bts_link::escape::printable;
 use bts_link::{FrameReader, FrameWriter, LinkError, LinkLimits, LocalIdentity, ReplicaDialer};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -38,8 +39,6 @@ const BATCH_BYTES: usize = 64 << 10;
 /// Each reply counts as at least this many bytes of a batch, because small replies grow when they
 /// are decoded.
 const REPLY_BYTES_MIN: usize = 1 << 10;
-/// Maximum number of characters that `printable` keeps of a replica's text, before it escapes them.
-const REASON_CHARS_MAX: usize = 500;
 
 /// An event for the driver.
 #[derive(Debug)]
@@ -394,28 +393,4 @@ fn decode_arrived(
             .push(reply.map_err(|error| format!("the replica sent an invalid message: {error}"))?);
     }
     Ok(Decoded::Partly)
-}
-
-/// Truncates a replica's text, and escapes characters that could manipulate a terminal or a log
-/// file.
-pub(crate) fn printable(text: &str) -> String {
-    let shown = |c: char| match c {
-        '"' | '\'' | '\\' => c.to_string(),
-        other => other.escape_debug().to_string(),
-    };
-    text.chars().take(REASON_CHARS_MAX).map(shown).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn connection_reason_of_a_replica_is_cut_and_cleaned() {
-        assert_eq!(
-            printable("no \"you\"\x1b[31m\n\u{202e}"),
-            "no \"you\"\\u{1b}[31m\\n\\u{202e}"
-        );
-        assert_eq!(printable(&"x".repeat(5000)).len(), REASON_CHARS_MAX);
-    }
 }

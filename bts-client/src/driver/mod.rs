@@ -418,7 +418,7 @@ impl Driver {
                 .is_none_or(|at| at.elapsed() >= FAULT_LOG_INTERVAL)
         {
             self.throttle_logged_at = Some(Instant::now());
-            let reason = connection::printable(reason);
+            let reason = bts_link::escape::printable(reason);
             tracing::warn!(replica = %self.table.cluster().name_at(replica), reason, "an operation is waiting for free capacity at a replica");
         }
     }

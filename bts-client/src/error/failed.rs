@@ -76,10 +76,11 @@ impl Failed {
     }
 }
 
-/// Shows the latest error.
+/// Shows the latest error, without characters that could manipulate a terminal.
 impl fmt::Display for Failed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.errors.last().map_or("no reason given", String::as_str))
+        let latest = self.errors.last().map_or("no reason given", String::as_str);
+        f.write_str(&crate::text::escape_lines(latest))
     }
 }
 
@@ -110,5 +111,32 @@ impl FailureReason {
     /// Returns whether the cause is the reader's file system, and not the task.
     pub fn is_local(self) -> bool {
         matches!(self, Self::FileExists | Self::NotSaved)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Error;
+
+    #[test]
+    fn errors_escape_the_text_of_other_clients() {
+        let text = || "\x1b[2J\u{202e}".to_owned();
+        let (id, failed) = ("a".into(), Failed::new(FailureReason::GaveUp, text()));
+        let tuple = crate::Tuple(vec![text().into()]);
+        for error in [
+            Error::TaskFailed { id, failed },
+            Error::DeadLetter {
+                tuple,
+                reason: text(),
+            },
+            Error::BadValue {
+                name: text(),
+                reason: text(),
+            },
+        ] {
+            let shown = error.to_string();
+            assert!(shown.is_ascii() && !shown.contains('\x1b'), "{shown:?}");
+        }
     }
 }

@@ -14,6 +14,7 @@ use thiserror::Error;
 
 #[cfg(feature = "tasks")]
 use crate::error::failed::Failed;
+use crate::text::{escape, escape_lines};
 use crate::tuple::{FromTupleError, ToTupleError, Tuple};
 
 /// Why a call failed. Match on its [`kind`](Self::kind), and check its [`effect`](Self::effect)
@@ -96,7 +97,7 @@ pub enum Error {
     #[error("refused by too many replicas: {0}")]
     NotAdmitted(ReplicaAnswers),
     /// A name or an id is invalid, or a task or a result cannot be stored.
-    #[error("invalid {what}: {reason}")]
+    #[error("invalid {what}: {}", escape_lines(reason))]
     Invalid { what: &'static str, reason: String },
     /// Too few replicas answered in time.
     #[error("no quorum: {answers}; {effect}")]
@@ -141,7 +142,7 @@ pub enum Error {
     NotATuple(#[from] ToTupleError),
     /// A matching tuple does not have the type that the program expects. The tuple stays in the
     /// space, even after a take or a swap.
-    #[error("the matching tuple does not have the expected type: {source}")]
+    #[error("the matching tuple does not have the expected type: {}", escape(&source.to_string()))]
     WrongType {
         tuple: Tuple,
         /// Why the tuple cannot be converted.
@@ -154,7 +155,8 @@ pub enum Error {
     /// [`Space::rd_all`](crate::Space::rd_all) fails with this error if the total size of the large
     /// tuples exceeds the limit.
     #[error(
-        "cannot read a tuple stored by client {signer}: {reason}; the tuple stays in the space"
+        "cannot read a tuple stored by client {signer}: {}; the tuple stays in the space",
+        escape(reason)
     )]
     Unreadable { signer: PublicKey, reason: String },
     /// The upload of a large value stalled for so long that the replicas deleted the upload, or the
@@ -166,7 +168,7 @@ pub enum Error {
     #[error("no capacity for a file: {0}")]
     NoCapacityForFile(String),
     /// A file on this machine cannot be read or written.
-    #[error("cannot {action} {}: {reason}", path.display())]
+    #[error("cannot {action} {}: {}", escape(&path.to_string_lossy()), escape_lines(reason))]
     File {
         action: &'static str,
         path: PathBuf,
@@ -182,7 +184,7 @@ pub enum Error {
     #[error(transparent)]
     SealingKey(#[from] SealingKeyError),
     /// A value cannot be stored, or a stored value does not have the type that the program expects.
-    #[error("bad value for {name}: {reason}")]
+    #[error("bad value for {}: {}", escape(name), escape(reason))]
     BadValue { name: String, reason: String },
     /// A client has made the key permanent with [`once`](crate::keys::Key::once). The operation had
     /// no effect.
@@ -208,8 +210,9 @@ pub enum Error {
     /// A [`Worker`](crate::Worker) has given up on this tuple, so the work that
     /// [`wait_none`](crate::Space::wait_none) waits for is incomplete. Retry or discard the tuple.
     #[error(
-        "the work is incomplete, because {} is a dead letter: {reason}",
-        crate::text::show_briefly(tuple)
+        "the work is incomplete, because {} is a dead letter: {}",
+        crate::text::show_briefly(tuple),
+        escape_lines(reason)
     )]
     DeadLetter { tuple: Tuple, reason: String },
     /// The call failed for this reason after it had sent a write. The write may have taken effect,
@@ -247,7 +250,7 @@ pub enum Error {
     #[cfg(feature = "tasks")]
     #[error(
         "queue {queue:?} has no task {id:?}: it was removed, its result has expired, or it was never pushed{}",
-        hint.as_ref().map_or(String::new(), |hint| format!("; {hint}"))
+        hint.as_ref().map_or(String::new(), |hint| format!("; {}", escape(hint)))
     )]
     TaskGone {
         id: String,

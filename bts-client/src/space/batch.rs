@@ -3,6 +3,7 @@
 use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use bts_core::limits::RESERVED_AT_ONCE_MAX;
 use bts_core::message::FoundVersion;
@@ -195,9 +196,9 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// Fails like a [read](crate::Error#reads), with [`Error::WrongType`] if any match has another
-    /// type, or with [`Error::Unreadable`] if the large tuples together exceed the [size
-    /// limit](Self::with_size_limit). [`rd_all_stream`](Self::rd_all_stream) can read the other
-    /// matches in both cases.
+    /// type, or with [`Error::Unreadable`] if a match is damaged, or if the large tuples together
+    /// exceed the [size limit](Self::with_size_limit). [`rd_all_stream`](Self::rd_all_stream) can
+    /// read the other matches in these cases.
     ///
     /// # Cancel safety
     ///
@@ -209,17 +210,10 @@ impl<M: Mode> Space<M> {
                 self.entries
                     .list_including_partial(self.encode_template(&template)?)
             );
-            let mut has_skipped = false;
             while let Some(stored) = all.try_next().await? {
                 calls::note_progress();
-                let next = match self.decode_or_skip(stored, &template).await {
-                    Err(Error::BadValue { .. }) => continue,
-                    Ok(None) => {
-                        has_skipped = true;
-                        continue;
-                    }
-                    Ok(Some(next)) => next,
-                    Err(error) => return Err(error),
+                let Some(next) = self.decode_listed(stored, &template).await? else {
+                    continue;
                 };
                 size += large_bytes(&next.tuple);
                 if size > self.size_limit() {
@@ -232,9 +226,6 @@ impl<M: Mode> Space<M> {
                     });
                 }
                 found.push(next);
-            }
-            if has_skipped {
-                self.check_member().await?;
             }
             found.into_iter().map(read::<Q>).collect()
         })
@@ -262,12 +253,11 @@ impl<M: Mode> Space<M> {
     /// # Errors
     ///
     /// The stream fails like a [read](crate::Error#reads). The stream continues after
-    /// [`Error::WrongType`] and [`Error::Unreadable`], which concern only one tuple.
+    /// [`Error::WrongType`] and [`Error::Unreadable`], which concern only one tuple. Unreadable
+    /// tuples come last, so that they hide no other tuple from a reader that stops at an error.
     pub fn rd_all_stream<Q: Query + 'static>(&self, query: Q) -> ResultStream<Q::Found> {
-        ResultStream::new(
-            self.list_and_decode(query.template())
-                .map(|found| read::<Q>(found?)),
-        )
+        let all = unreadable_last(self.list_and_decode(query.template()).boxed());
+        ResultStream::new(all.map(|found| read::<Q>(found?)))
     }
 
     /// Counts the tuples that [`rd_all`](Self::rd_all) would return, and also the matches that this
@@ -390,6 +380,26 @@ impl<M: Mode> Space<M> {
         .await
     }
 
+    /// Decodes a tuple of a listing. Returns `None` if it was removed, or if a hidden or large field
+    /// does not match the template.
+    pub(super) async fn decode_listed(
+        &self,
+        found: FoundVersion,
+        template: &Template,
+    ) -> Result<Option<FoundVersion>, Error> {
+        if self.encoding.leaves_unchanged(&found.tuple) {
+            return Ok(Some(found));
+        }
+        match self.decode(found, template).await {
+            Err(Error::BadValue { .. }) => Ok(None),
+            Err(unreadable @ Error::Unreadable { .. }) => {
+                self.check_member().await?;
+                Err(unreadable)
+            }
+            decoded => decoded,
+        }
+    }
+
     fn list_and_decode(
         &self,
         template: Template,
@@ -402,13 +412,24 @@ impl<M: Mode> Space<M> {
             .try_flatten()
             .try_filter_map(move |found| {
                 let shared = Arc::clone(&shared);
-                async move {
-                    match shared.0.decode(found, &shared.1).await {
-                        // A hidden or large field does not match the template.
-                        Err(Error::BadValue { .. }) => Ok(None),
-                        decoded => decoded,
-                    }
-                }
+                async move { shared.0.decode_listed(found, &shared.1).await }
             })
     }
+}
+
+/// Moves the errors for unreadable tuples to the end of a stream.
+fn unreadable_last<T>(
+    mut items: impl Stream<Item = Result<T, Error>> + Unpin,
+) -> impl Stream<Item = Result<T, Error>> {
+    let (mut deferred, mut has_ended) = (Vec::new(), false);
+    stream::poll_fn(move |context| {
+        while !has_ended {
+            match std::task::ready!(items.poll_next_unpin(context)) {
+                Some(Err(error @ Error::Unreadable { .. })) => deferred.push(error),
+                Some(item) => return Poll::Ready(Some(item)),
+                None => has_ended = true,
+            }
+        }
+        Poll::Ready(deferred.pop().map(Err))
+    })
 }

@@ -25,7 +25,7 @@ pub struct TupleInfo {
 
 impl<M: Mode> Space<M> {
     /// Returns a page of at most `limit` matching tuples, including claimed tuples. Pass no cursor
-    /// for the first page. The order is arbitrary, but stable. The page omits unreadable tuples.
+    /// for the first page. The order is arbitrary, but stable.
     ///
     /// ```
     /// use bts_client::template;
@@ -41,7 +41,8 @@ impl<M: Mode> Space<M> {
     ///
     /// # Errors
     ///
-    /// Fails like a [read](crate::Error#reads).
+    /// Fails like a [read](crate::Error#reads), or with [`Error::Unreadable`] if a tuple of the
+    /// page is damaged or too large. A [raw](Self::raw) handle lists such tuples too.
     ///
     /// # Cancel safety
     ///
@@ -61,7 +62,7 @@ impl<M: Mode> Space<M> {
             for found in items {
                 let is_free = matches!(found.state(), State::Free | State::Anonymous { .. });
                 let claimed_by = (!is_free).then_some(found.signer);
-                let decoded = self.decode_or_skip(found, &template).await?;
+                let decoded = self.decode_listed(found, &template).await?;
                 tuples.extend(decoded.map(|found| TupleInfo {
                     author: found.author(),
                     tuple: found.tuple,

@@ -87,8 +87,8 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 /// size.
 ///
 /// **Unreadable tuples.** A malicious client can write tuples with missing files or invalid seals.
-/// Operations skip these tuples and tuples above the size limit, and log a warning. If unreadable
-/// tuples match, `None` means that no readable tuple matched throughout the operation.
+/// Operations on one tuple skip these tuples and tuples above the size limit, and log a warning.
+/// Listings report them. If unreadable tuples match, `None` means that no readable tuple matched throughout the operation.
 ///
 /// **A take that was sent** waits for its decision, however long the replicas need. Only an explicit
 /// timeout ends this wait, and only if the client may insert, so that it can put the tuple back.

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Deserializer, Map, Number, Value, json};
 
 use super::ParseError;
-use super::escape::escape_json;
+use super::escape_json;
 use super::field::{self, Role, TextField, type_named};
 use super::parse::{from_hex, number, special_float};
 use super::show::show_special_float;

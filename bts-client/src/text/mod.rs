@@ -28,7 +28,6 @@
 //! Text that starts with `[` is JSON. Parsing a printed tuple or template returns the original.
 //! Parsing is safe for untrusted text of any length.
 
-mod escape;
 mod field;
 #[doc(hidden)]
 pub mod json;
@@ -40,7 +39,8 @@ use thiserror::Error;
 use crate::template::Template;
 use crate::tuple::{Tuple, TupleError};
 
-pub use escape::{escape, escape_json};
+#[doc(hidden)]
+pub use bts_link::escape::{escape, escape_json, escape_lines};
 pub use field::{NoSuchField, SwapTuple};
 #[doc(inline)]
 pub use json::{parse_tuples, show_tuple_as_json};

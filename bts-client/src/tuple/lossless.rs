@@ -1,49 +1,21 @@
 //! Detects values that do not round-trip through JSON: serde_json writes `null` for NaN, for
 //! infinities, and for `Some(None)`.
-//!
-//! The check is complete only for the types of the standard library, because another type can
-//! restore the value from `null` with an attribute or custom code, which a serializer cannot see.
-//! In other types, the check rejects only NaN, which equals no value that a reader gets.
-
-use std::any::type_name;
 
 use serde::ser::{self, Error as _, Serialize, Serializer};
 use serde_json::{Error, Result};
 
-/// Fails if a part of the value would certainly be lost in JSON.
+/// Fails if a part of the value would be lost in JSON.
 pub(crate) fn check<T: Serialize + ?Sized>(value: &T) -> Result<()> {
-    if is_standard::<T>() {
-        value.serialize(Check::Standard)
-    } else {
-        value.serialize(Check::Custom)
-    }
-}
-
-/// Returns whether a type and all its parameters belong to the standard library.
-pub(crate) fn is_standard<T: ?Sized>() -> bool {
-    let words = type_name::<T>().split(['<', '>', '(', ')', '[', ']', '&', ',', ';', ' ']);
-    let mut paths = words.filter_map(|word| word.split_once("::"));
-    paths.all(|(package, _)| matches!(package, "core" | "alloc" | "std"))
+    value.serialize(Check::Plain)
 }
 
 /// A serializer that visits all parts of a value, and writes nothing. The variant is the context of
 /// the current part.
 #[derive(Clone, Copy, PartialEq)]
 enum Check {
-    /// In a type that may read a `null` in its own way.
-    Custom,
-    Standard,
-    /// In a standard type, directly in a `Some`, so that its `null` would be read as `None`.
+    Plain,
+    /// Directly in a `Some`, so that its `null` would be read as `None`.
     InSome,
-}
-
-impl Check {
-    fn of_parts(self) -> Self {
-        match self {
-            Self::Custom => Self::Custom,
-            Self::Standard | Self::InSome => Self::Standard,
-        }
-    }
 }
 
 /// Defines methods that ignore their parameters, and return the expression. `$this` names the
@@ -86,7 +58,7 @@ impl Serializer for Check {
         serialize_tuple_struct(&'static str, usize), serialize_struct(&'static str, usize),
         serialize_tuple_variant(&'static str, u32, &'static str, usize),
         serialize_struct_variant(&'static str, u32, &'static str, usize)
-        => Self, |this| Ok(this.of_parts())
+        => Self, |_| Ok(Self::Plain)
     }
 
     fn serialize_f32(self, value: f32) -> Result<()> {
@@ -94,7 +66,7 @@ impl Serializer for Check {
     }
 
     fn serialize_f64(self, value: f64) -> Result<()> {
-        if value.is_finite() || (value.is_infinite() && self == Self::Custom) {
+        if value.is_finite() {
             Ok(())
         } else {
             Err(Error::custom(format!(
@@ -104,10 +76,7 @@ impl Serializer for Check {
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<()> {
-        value.serialize(match self {
-            Self::Custom => Self::Custom,
-            Self::Standard | Self::InSome => Self::InSome,
-        })
+        value.serialize(Self::InSome)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(
@@ -115,7 +84,7 @@ impl Serializer for Check {
         _: &'static str,
         value: &T,
     ) -> Result<()> {
-        value.serialize(self.of_parts())
+        value.serialize(self)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -125,7 +94,7 @@ impl Serializer for Check {
         _: &'static str,
         value: &T,
     ) -> Result<()> {
-        value.serialize(self.of_parts())
+        value.serialize(Self::Plain)
     }
 }
 

@@ -5,10 +5,11 @@
 //! self-describing, so its strings are quoted if they look like a nested value. A `String` is
 //! always stored unchanged.
 
+use std::any::type_name;
+
 use serde::de::IgnoredAny;
 
 use super::{Field, is_untyped};
-use crate::tuple::lossless::is_standard;
 
 /// The field that stands for a skipped field of a struct, so that later fields keep their positions.
 pub(super) const SKIPPED: &str = "bts:skipped";
@@ -26,4 +27,11 @@ pub(super) fn quotes_strings<T: ?Sized>() -> bool {
 pub(super) fn looks_like_json(text: &str) -> bool {
     let may_be_json = text == "null" || text.starts_with(['[', '{', '"']);
     may_be_json && serde_json::from_str::<IgnoredAny>(text).is_ok()
+}
+
+/// Returns whether a type and all its parameters belong to the standard library.
+fn is_standard<T: ?Sized>() -> bool {
+    let words = type_name::<T>().split(['<', '>', '(', ')', '[', ']', '&', ',', ';', ' ']);
+    let mut paths = words.filter_map(|word| word.split_once("::"));
+    paths.all(|(package, _)| matches!(package, "core" | "alloc" | "std"))
 }

@@ -83,7 +83,9 @@ fn shown<T: Debug, E>(read: Result<T, E>) -> Option<String> {
 fn check_writer<W: Serialize + DeserializeOwned>(source: &str) {
     if let Ok(value) = serde_json::from_str::<W>(source) {
         let mut json = serde_json::to_string(&value).expect("it was JSON");
-        let stored = to_field(&value, false).expect(&json);
+        let Ok(stored) = to_field(&value, false) else {
+            return assert!(json.contains("null"), "{json}");
+        };
         if type_name::<W>() == "f32" {
             // A field keeps the number, but not whether serde_json would have written it with an
             // exponent.
@@ -229,30 +231,9 @@ fn value_that_json_would_change_is_refused() {
     assert!(to_field(&vec![Some(())], false).is_err());
     assert!(to_field(&BTreeMap::from([("a", f32::NEG_INFINITY)]), false).is_err());
     assert!(to_field(&Ok::<_, ()>(Some(f64::INFINITY)), false).is_err());
-}
-
-#[test]
-fn value_whose_attributes_read_null_back_survives() {
-    fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Option<u8>>, D::Error> {
-        Option::deserialize(from).map(Some)
-    }
-    fn unlimited<'de, D: Deserializer<'de>>(from: D) -> Result<Option<f64>, D::Error> {
-        Ok(Option::deserialize(from)?.or(Some(f64::INFINITY)))
-    }
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    #[serde(transparent)]
-    struct Patch(#[serde(deserialize_with = "present")] Option<Option<u8>>);
-    #[derive(Debug, PartialEq, Serialize, Deserialize)]
-    #[serde(transparent)]
-    struct Limit(#[serde(deserialize_with = "unlimited")] Option<f64>);
-
-    fn assert_survives<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
-        let stored = to_field(&value, false).expect("serde_json keeps it");
-        assert_eq!(from_field(&stored), Ok(value));
-    }
-    assert_survives(Patch(Some(None)));
-    assert_survives(Limit(Some(f64::INFINITY)));
-    assert_survives(vec![(Patch(Some(None)), Limit(Some(f64::INFINITY)))]);
+    assert!(to_field(&Limit(1, f64::INFINITY), false).is_err());
+    assert!(to_field(&Patch { a: Some(None) }, false).is_err());
+    assert!(to_field(&Some(json!(null)), false).is_err());
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::setup::{self, CLUSTER, open};
 use bts_client::{
     Access, Client, Config, Effect, Error, Prefix, Query, Space, Template, Tuple, template, text,
 };
+use futures_util::StreamExt;
 use tokio::task::JoinSet;
 
 /// No step takes longer, unless something is broken.
@@ -76,6 +77,15 @@ async fn prefix_matches_short_and_large_texts() -> Result<(), Error> {
     assert_eq!(space.purge(starting("b")).await?, 0);
     assert_eq!(space.count(starting("a/€")).await?, 2);
     assert_eq!(space.rd_all(starting("a/")).await?.len(), 3);
+    let modest = space.with_size_limit(1000);
+    let listed = modest.rd_all(starting("a/")).await;
+    assert!(
+        matches!(listed, Err(Error::Unreadable { .. })),
+        "{listed:?}"
+    );
+    let streamed = modest.rd_all_stream(starting("a/")).map(|it| it.is_err());
+    let is_error: Vec<_> = streamed.collect().await;
+    assert!(is_error.is_sorted() && is_error.len() == 3 && is_error[2]);
     let streamed = space.take_stream(starting("a/€€"), 0, true).await?;
     streamed.expect("a match").put_back().await?;
     assert_eq!(space.take(starting(&large[..254])).await?.0, large);

@@ -15,12 +15,12 @@
 
 pub mod cluster;
 pub mod data_dir;
+pub mod escape;
 mod files;
 mod identity;
 mod local;
 pub mod os;
 mod poller;
-mod printable;
 pub mod telemetry;
 pub mod toml_file;
 mod transport;

@@ -333,12 +333,7 @@ fn print_change(
 ) -> Result<(), Failure> {
     output.line(&format!("change {}:", change.hash()))?;
     let lines = differences(&current.unchanged(), change);
-    // A change from another operator may contain control characters.
-    output.lines(
-        lines
-            .iter()
-            .map(|line| format!("  {}", line.replace(char::is_control, "?"))),
-    )
+    output.lines(lines.iter().map(|line| format!("  {line}")))
 }
 
 async fn list_pending(operator: &mut Operator, output: &Output) -> Result<Exit, Failure> {

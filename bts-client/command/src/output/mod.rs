@@ -9,7 +9,7 @@ pub(crate) mod table;
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
-use bts_client::text::{escape, escape_json, show_tuple, show_tuple_as_json};
+use bts_client::text::{escape, escape_json, escape_lines, show_tuple, show_tuple_as_json};
 use bts_client::{Error, Field, Removal, ResultStream, Tuple};
 use tokio::task::spawn_blocking;
 
@@ -91,12 +91,14 @@ impl Output {
         }
     }
 
-    /// Prints a line for each item, until the stream ends or the reader closes the pipe.
+    /// Prints a line for each item, until the stream ends or the reader closes the pipe. The
+    /// exit code reports an item that was unreadable.
     pub(crate) async fn stream<T>(
         &self,
         mut items: ResultStream<T>,
         line: impl Fn(T) -> String,
     ) -> Result<Exit, Failure> {
+        let mut exit = Exit::Done;
         loop {
             let item = tokio::select! {
                 biased;
@@ -104,6 +106,7 @@ impl Output {
                     // One malicious writer must not end the stream.
                     Some(Err(error @ Error::Unreadable { .. })) => {
                         self.message(&error.to_string());
+                        exit = Exit::Failed;
                         continue;
                     }
                     item => item.transpose()?,
@@ -111,10 +114,10 @@ impl Output {
                 () = pipe::closed() => None,
             };
             let Some(item) = item else {
-                return Ok(Exit::Done);
+                return Ok(exit);
             };
             if !self.many_lines([line(item)]).await? {
-                return Ok(Exit::Done);
+                return Ok(exit);
             }
         }
     }
@@ -199,18 +202,16 @@ pub(crate) async fn interruptible(
 
 /// Escapes the output of a program, except for line feeds and tabs, and ends its last line.
 pub(crate) fn for_terminal(text: &str) -> String {
-    let escaped = |line: &str| line.split('\t').map(escape).collect::<Vec<_>>().join("\t") + "\n";
-    text.lines().map(escaped).collect()
+    text.lines().map(|line| escape_lines(line) + "\n").collect()
 }
 
-/// Standard error, with the same escapes as stdout, except for line feeds.
+/// Standard error, with the same escapes as stdout, except for line feeds and tabs.
 pub(crate) struct Stderr;
 
 impl Write for Stderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(bytes);
-        let lines: Vec<_> = text.split('\n').map(escape).collect();
-        printer::print(lines.join("\n").into());
+        printer::print(escape_lines(&text).into());
         Ok(bytes.len())
     }
 

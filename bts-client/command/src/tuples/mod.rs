@@ -57,17 +57,7 @@ pub(crate) async fn run<M: Mode>(
         TupleCommand::Rdp { read, all: false } => {
             printer.found(read, space.rdp(query(read)?).await?.as_slice())
         }
-        TupleCommand::Rdp { read, all: true } => {
-            let is_found = std::cell::Cell::new(false);
-            let line = |found| {
-                is_found.set(true);
-                printer.line(read.authors, &found)
-            };
-            output
-                .stream(space.rd_all_stream(query(read)?), line)
-                .await?;
-            Ok(Exit::found(is_found.get()))
-        }
+        TupleCommand::Rdp { read, all: true } => printer.all(space, read).await,
         TupleCommand::Take(read) => taker.take(space, read, Wanted::Next).await,
         TupleCommand::Inp { read, up_to } => {
             taker.take(space, read, Wanted::UpTo(up_to.get())).await
@@ -222,6 +212,20 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
+    /// Prints all matches. The exit code reports a match that was unreadable.
+    async fn all<M: Mode>(&self, space: &Space<M>, read: &Read) -> Result<Exit, Failure> {
+        let is_found = std::cell::Cell::new(false);
+        let line = |found| {
+            is_found.set(true);
+            self.line(read.authors, &found)
+        };
+        let all = space.rd_all_stream(query(read)?);
+        Ok(match self.output.stream(all, line).await? {
+            Exit::Done => Exit::found(is_found.get()),
+            incomplete => incomplete,
+        })
+    }
+
     /// Takes tuples and prints them. If printing a tuple fails, that tuple and all later tuples are
     /// put back.
     async fn take<M: Mode>(

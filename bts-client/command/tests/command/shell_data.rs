@@ -44,6 +44,11 @@ fn shell_taken_tuples_that_cannot_be_printed_go_back() {
 fn shell_large_values_batches_and_authors() {
     expect_script(&[
         (
+            r#"export BTS_SPACE=mixed; seq 20000 | bts out '(1)' --file -; bts out '(2, 3)'; bts --size-limit 1K rdp --all '(_, _)'"#,
+            6,
+            "(2, 3)\n",
+        ),
+        (
             "seq 100000 > a; bts out --file a '(\"f\")'; bts rd --field 1 '(_, bytes)' | cmp - a",
             0,
             "",

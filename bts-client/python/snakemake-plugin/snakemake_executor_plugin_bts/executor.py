@@ -33,7 +33,6 @@ from .worker import QUEUE
 _QUIET_SECONDS, _QUIET_SECONDS_MAX = 2, 120
 # The executor names silent attesters once the back-off exceeds this many seconds.
 _ATTESTER_SECONDS = 8
-_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 class _Failed(Exception):
@@ -146,7 +145,7 @@ class Executor(RealExecutor):
         """Log a warning, deduplicated across tasks, or by `topic`."""
         if (gist := topic or re.sub(r"task [\w-]+", "", text)) not in self._warned:
             self._warned.add(gist)
-            self.logger.warning(f"bts: {_printable(text)}")
+            self.logger.warning(f"bts: {bts.escape(text)}")
 
     def _begin(self, info: SubmittedJobInfo) -> None:
         running = self._loop.create_task(self._run_and_report(info))
@@ -168,7 +167,7 @@ class Executor(RealExecutor):
             except (_Failed, bts.Error, WorkflowError, OSError, ValueError) as error:
                 reason, logs = error.args if isinstance(error, _Failed) else (error, [])
                 # Snakemake would not show the message of a group.
-                self.logger.error(_printable(f"bts: the job {info.job.name} failed: {reason}"))
+                self.logger.error(bts.escape(f"bts: the job {info.job.name} failed: {reason}"))
                 return self.report_job_error(info, aux_logs=logs)
             self.report_job_success(info)
             await _remove(handle)
@@ -386,8 +385,3 @@ def _differences(verdict: bts.Verdict) -> str:
 def _write(path: Path, text: str) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text, errors="replace")
-
-
-def _printable(text: str) -> str:
-    """Replace control characters, so that a worker cannot inject escape sequences into the terminal."""
-    return _CONTROL_CHARACTER.sub("?", text)

@@ -88,8 +88,16 @@ pub enum Cause {
     },
 }
 
+/// Shows one sentence, without characters that could manipulate a terminal.
 impl fmt::Display for PendingReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let sentence = fmt::from_fn(|f| self.describe(f)).to_string();
+        f.write_str(&crate::text::escape(&sentence))
+    }
+}
+
+impl PendingReason {
+    fn describe(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { queue, task, cause } = self;
         let one_line = |text: &str| text.trim().replace('\n', " ");
         match cause {

@@ -19,8 +19,8 @@ use webpki::{EndEntityCert, Error, KeyUsage, anchor_from_trusted_cert};
 use x509_parser::parse_x509_certificate;
 use x509_parser::prelude::{X509Certificate, X509Name};
 
+use crate::escape::printable;
 use crate::identity::{ISSUER_WARNING_DAYS, Identity, Role, Validity, hex};
-use crate::printable::printable;
 
 const EXTENSIONS: &str = "Have it issued with the extensions of the signing request, as by `openssl x509 -req -copy_extensions copy`";
 

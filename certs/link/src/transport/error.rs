@@ -5,9 +5,9 @@ use std::io;
 use bts_core::ids::PublicKey;
 use quinn::{ConnectError, ConnectionError, VarInt};
 
+use crate::escape::printable;
 use crate::identity::CertificateError;
 use crate::identity::authority::ChainError;
-use crate::printable::printable;
 use crate::transport::frame::FrameError;
 use crate::transport::greeting::Versions;
 use crate::transport::tls::TlsError;

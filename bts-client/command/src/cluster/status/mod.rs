@@ -177,10 +177,9 @@ fn reported_problems(replicas: &[ReplicaStatus]) -> Vec<String> {
     reporters.into_iter().map(line).collect()
 }
 
-/// Truncates a replica's text, and removes control characters that could manipulate a terminal.
+/// Truncates and escapes a replica's text.
 fn plain(text: &str, length: usize) -> String {
-    let plain = |c: char| if c.is_control() { ' ' } else { c };
-    text.chars().map(plain).take(length).collect()
+    bts_link::escape::escape(&text.chars().take(length).collect::<String>())
 }
 
 /// An accused replica or client, and its accusers.

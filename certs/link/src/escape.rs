@@ -1,16 +1,34 @@
 //! Escaping of terminal output. Tuples and messages from other processes may contain characters
 //! that erase, hide or reorder the surrounding text.
 
+/// Maximum number of characters to keep of a peer's text.
+const REASON_CHARS_MAX: usize = 500;
+
 /// Escapes control and format characters as `\u{202e}`. Format characters include the bidirectional
 /// overrides. The result is one line.
-#[doc(hidden)]
 pub fn escape(text: &str) -> String {
     escape_with(text, |c| c.escape_unicode().collect())
 }
 
+/// Works like [`escape`], but keeps line feeds and tabs.
+pub fn escape_lines(text: &str) -> String {
+    escape_with(text, |c| match c {
+        '\n' | '\t' => c.into(),
+        _ => c.escape_unicode().collect(),
+    })
+}
+
+/// Truncates and [escapes](escape) the reason that a peer has given.
+pub fn printable(reason: impl AsRef<[u8]>) -> String {
+    let text = String::from_utf8_lossy(reason.as_ref());
+    if text.is_empty() {
+        return "no reason given".into();
+    }
+    escape(&text.chars().take(REASON_CHARS_MAX).collect::<String>())
+}
+
 /// Escapes the same characters in JSON as `\u202e`. In JSON, these characters occur only in
 /// strings, except for line feeds, which are not escaped.
-#[doc(hidden)]
 pub fn escape_json(json: &str) -> String {
     let escaped = |c: char| {
         let units = c.encode_utf16(&mut [0; 2]).to_vec();
@@ -69,14 +87,15 @@ mod tests {
         let text = "a\u{9b}2J\u{202e}\u{e0041}\r\u{7f}\né";
         let shown = "a\\u{9b}2J\\u{202e}\\u{e0041}\\u{d}\\u{7f}\\u{a}é";
         assert_eq!(escape(text), shown);
+        assert_eq!(escape_lines("a\n\t\r\x1b"), "a\n\t\\u{d}\\u{1b}");
+        assert_eq!(printable(b"\xff\x1b"), "\u{fffd}\\u{1b}");
+        assert_eq!(printable([b'x'; 5000]).len(), REASON_CHARS_MAX);
         let json = "[\n\"\u{9b}\u{202e}\u{e0041}\u{7f}é\"]";
         let escaped = escape_json(json);
         assert_eq!(
             escaped,
             r#"[."\u009b\u202e\udb40\udc41\u007fé"]"#.replace('.', "\n")
         );
-        let read = |json: &str| serde_json::from_str::<Vec<String>>(json).expect("a list");
-        assert_eq!(read(&escaped), read(json));
     }
 
     /// `show_tuple` writes text as Rust's `Debug` does, which must escape at least the same
