@@ -100,7 +100,10 @@ impl WriteOptions {
             access, unlisted, ..
         } = &mut options;
         access.read = access.read.take().or(read.filter(|_| !unlisted.read));
-        access.take = access.take.take().or(take.filter(|_| !unlisted.take));
+        access.take = access
+            .take
+            .take()
+            .or(take.filter(|_| !unlisted.take).map(unlike_a_lease));
         options
     }
 
@@ -120,6 +123,15 @@ impl WriteOptions {
         };
         let attributes = (attributes != content::Attributes::default()).then_some(attributes);
         NewTuple { tuple, attributes }
+    }
+}
+
+/// Repeats the only key of a take list. With a short TTL, the content would otherwise count as a
+/// lease, whose list no replacement inherits.
+pub(crate) fn unlike_a_lease(takers: Vec<PublicKey>) -> Vec<PublicKey> {
+    match takers[..] {
+        [only] => vec![only; 2],
+        _ => takers,
     }
 }
 

@@ -18,6 +18,7 @@ mod tuples;
 mod up;
 mod value;
 mod web;
+mod writing;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -226,7 +227,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
             tasks::run(client, &space, command, &suggester, output).await
         }
         Command::Key(command) => keys::key(client, &space, command, output).await,
-        Command::Counter(command) => keys::counter(&space, command, output).await,
+        Command::Counter(command) => keys::counter(&space, command, &output.for_ids()).await,
         Command::Log(command) => keys::log(client, &space, command, output).await,
         Command::Lock(command) => command.run(client, &space, output).await,
         Command::Hold { tuple, program } => {

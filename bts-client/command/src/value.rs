@@ -2,41 +2,12 @@
 
 use std::time::Duration;
 
-use crate::authors::resolve_all;
-use crate::exit::Failure;
-use crate::options::Lists;
 use bts_client::text::{parse_tuple, show_tuple, show_tuple_as_json};
-use bts_client::{Client, Field, Mode, Space, Tuple};
+use bts_client::{Field, Tuple};
 
 /// The minimum duration, except for options where 0 has a meaning.
 pub(crate) const SECONDS_MIN: f64 = 0.1;
 pub(crate) const SECONDS_MAX: f64 = 1e9;
-
-/// The options of written tuples and values.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Writing {
-    /// Time to live: the tuple or value expires after this time
-    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
-    ttl: Option<Duration>,
-    #[command(flatten)]
-    lists: Lists,
-}
-
-impl Writing {
-    pub(crate) fn apply<M: Mode>(
-        &self,
-        client: &Client,
-        space: &Space<M>,
-    ) -> Result<Space<M>, Failure> {
-        let space = self
-            .lists
-            .apply(space, |names| resolve_all(client, names))?;
-        Ok(self
-            .ttl
-            .iter()
-            .fold(space, |space, ttl| space.with_ttl(*ttl)))
-    }
-}
 
 /// Parses a value like a field of a tuple. Anything else is text, and so is a number that would be
 /// printed differently, such as 1.10.

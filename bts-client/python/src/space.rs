@@ -6,12 +6,10 @@ use std::time::Duration;
 use bts_client::Streamed;
 use bts_client::seal::Protection;
 use bts_client::views;
-use bts_client::{
-    ClaimInfo, ClaimState, Config, Event, Query, Sealed, SpaceInfo, WatchOptions,
-};
+use bts_client::{ClaimInfo, ClaimState, Config, Event, Query, Sealed, SpaceInfo, WatchOptions};
+use bts_command::options::Lists;
 use futures_util::TryStreamExt;
 use futures_util::stream;
-use bts_command::options::Lists;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;

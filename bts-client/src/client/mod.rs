@@ -100,8 +100,9 @@ pub(crate) struct Shared {
     pub(crate) local_queues: LocalQueues,
     pub(crate) awaited: Awaited,
     pub(crate) parked: Parked,
+    /// The state that all task queues share. This layer does not know its type.
     #[cfg(feature = "tasks")]
-    pub(crate) unwritten: crate::tasks::Unwritten,
+    pub(crate) of_tasks: std::sync::OnceLock<Box<dyn std::any::Any + Send + Sync>>,
     /// Whether this client key has marked a space as sealed.
     pub(crate) sealed: SharedLru<SpaceName, bool>,
     /// Whether the marker with this id, of any client key, has ever been written.
@@ -297,7 +298,7 @@ impl Client {
             awaited: Awaited::default(),
             parked: Parked::default(),
             #[cfg(feature = "tasks")]
-            unwritten: Default::default(),
+            of_tasks: std::sync::OnceLock::new(),
             sealed: SharedLru::new(),
             sealers: SharedLru::new(),
             next_place: AtomicU64::new(0),

@@ -275,7 +275,11 @@ impl<M: Mode> Space<M> {
     pub async fn count<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         calls::run(async {
             let template = self.encode_template(&query.template())?;
-            self.entries.count_listed(template).await
+            let count = self.entries.count_listed(template).await?;
+            if count == 0 {
+                self.check_not_overlooked().await?;
+            }
+            Ok(count)
         })
         .await
     }

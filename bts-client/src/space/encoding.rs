@@ -305,6 +305,15 @@ impl<M: Mode> Space<M> {
         Ok(())
     }
 
+    /// Fails if this handle is plain, and this client key has marked the space as sealed. This can
+    /// cost a round trip, so only the searches that conclude from an absence call it.
+    pub(super) async fn check_not_overlooked(&self) -> Result<(), Error> {
+        match self.encoding {
+            Encoding::Plain => self.entries.check_not_sealed().await,
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn encode_template(&self, template: &Template) -> Result<Template, Error> {
         if matches!(self.encoding, Encoding::Plain) {
             self.entries.check_plain_search()?;

@@ -35,7 +35,7 @@ pub(crate) use own::BINDING;
 pub use watch::Event;
 pub use worker::{Delivery, NewTuples, Worker};
 
-use crate::access::{Access, WriteOptions};
+use crate::access::{Access, WriteOptions, unlike_a_lease};
 use crate::client::Client;
 use crate::config::Timeout;
 use crate::entries::Entries;
@@ -251,6 +251,7 @@ impl<M: Mode> Space<M> {
         for list in access.read.iter_mut().chain(takers) {
             list.extend((!list.contains(&me)).then_some(me));
         }
+        access.take = access.take.map(unlike_a_lease);
         let mut space = self.clone();
         space.entries.options.access = access;
         space

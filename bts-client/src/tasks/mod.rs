@@ -89,7 +89,8 @@ pub use inspect::internal::{is_internal, is_internal_template};
 pub use inspect::logs::LogPart;
 pub use inspect::payload::{Payload, StoredFile};
 pub use inspect::pending_reason::{Cause, PendingReason};
-pub(crate) use inspect::reading::Unwritten;
+#[doc(hidden)]
+pub use inspect::reading::Delivery;
 pub use local::files::Files;
 pub use local::overlaps::Overlaps;
 pub use map::{Batching, Feed, JobPlan, Map, MapProgress, Resume};

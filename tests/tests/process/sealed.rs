@@ -31,7 +31,7 @@ async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
     );
 
     of_alice.out(("salary", "dave", "classified")).await?;
-    let stored = carol.rd(template!["salary", _, _, _, _]).await?;
+    let stored = carol.raw().rd(template!["salary", _, _, _, _]).await?;
     let shown = bts_core::codec::encode(&stored).escape_ascii().to_string();
     assert!(!shown.contains("dave") && !shown.contains("classified"));
     let dave = template!["salary", "dave", ?String];
@@ -52,7 +52,7 @@ async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
 
     // A client that may write cannot repeat a sealed tuple under its own name.
     assert_eq!(of_alice.take(&dave).await?.2, "classified!");
-    carol.out(&stored).await?;
+    carol.raw().out(&stored).await?;
     assert_eq!(of_bob.inp(&dave).await?, None);
     assert!(of_bob.raw().inp(template![_, _, _, _, _]).await?.is_some());
 

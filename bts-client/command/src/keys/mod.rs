@@ -16,7 +16,8 @@ use self::hold::HeldValue;
 use crate::authors::ShowAuthors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::value::{self, Writing};
+use crate::value;
+use crate::writing::Writing;
 
 const VALUES: &str = r#"The value, written like a field of a tuple: 17, 0.5, true, '"17"', 'x"00ff"'. Anything else is text."#;
 
@@ -236,9 +237,9 @@ pub(crate) async fn log(
     output: &Output,
 ) -> Result<Exit, Failure> {
     match command {
-        LogCommand::Append(new) => {
-            output.value(Some(space.log(&new.name).append(&new.value).await?.into()))
-        }
+        LogCommand::Append(new) => output
+            .for_ids()
+            .value(Some(space.log(&new.name).append(&new.value).await?.into())),
         LogCommand::Read {
             name,
             from,

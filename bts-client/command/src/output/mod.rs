@@ -21,6 +21,8 @@ pub(crate) struct Output {
     pub(crate) json: bool,
     /// Whether it is an error if the reader of stdout has closed the pipe.
     needs_reader: bool,
+    /// Whether a failed write repeats the output on stderr, which may be a public log.
+    repeats: bool,
 }
 
 impl Output {
@@ -28,6 +30,15 @@ impl Output {
         Self {
             json,
             needs_reader: false,
+            repeats: false,
+        }
+    }
+
+    /// Returns the output for ids and counts, which no later command prints again.
+    pub(crate) fn for_ids(&self) -> Self {
+        Self {
+            repeats: true,
+            ..*self
         }
     }
 
@@ -174,7 +185,10 @@ impl Output {
     pub(crate) fn write(&self, bytes: &[u8]) -> Result<bool, Failure> {
         let mut stdout = io::stdout().lock();
         match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-            Err(error) if self.needs_reader => {
+            Err(error)
+                if self.needs_reader
+                    || (!self.repeats && error.kind() != ErrorKind::BrokenPipe) =>
+            {
                 Err(Failure::new(Exit::Failed, format!("cannot print: {error}")))
             }
             Err(error) if error.kind() != ErrorKind::BrokenPipe => {

@@ -57,7 +57,7 @@ pub(crate) async fn run(
     match command {
         Command::Map(options) => map::run(client, space, options, suggester, output).await,
         Command::Work(options) => work::run(client, space, options, output).await,
-        Command::Push(options) => push::run(client, space, options, output).await,
+        Command::Push(options) => push::run(client, space, options, &output.for_ids()).await,
         Command::Wait(options) => {
             let files = options.files();
             let queue = reading(&options.queue, options.checked || options.receipt.is_some());

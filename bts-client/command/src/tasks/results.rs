@@ -52,7 +52,7 @@ async fn print_results(
             "a receipt is for one task, so give one id",
         ));
     }
-    let wait = |id| async move { (id, queue.task(id).ended().await) };
+    let wait = |id| async move { (id, queue.task(id).ended_unread().await) };
     let mut results = stream::iter(ids).map(wait).buffered(CONCURRENT);
     let mut exit = Exit::Done;
     for awaited in ids {
@@ -65,9 +65,12 @@ async fn print_results(
         let Some((id, ended)) = next else {
             return Ok(Exit::ClosedPipe);
         };
-        let Ended {
-            result, verdict, ..
-        } = ended?;
+        let (
+            Ended {
+                result, verdict, ..
+            },
+            delivery,
+        ) = ended?;
         let signed = verdict
             .as_ref()
             .and_then(|verdict| verdict.receipt.as_ref());
@@ -86,6 +89,7 @@ async fn print_results(
         ))? {
             return Ok(Exit::ClosedPipe);
         }
+        delivery.confirm();
     }
     Ok(exit)
 }

@@ -12,7 +12,7 @@ use super::claims::ClaimsCommand;
 use super::work::WorkOptions;
 use crate::authors::ShowAuthors;
 use crate::syntax::{replacement, template, tuple};
-use crate::value::Writing;
+use crate::writing::Writing;
 
 /// The commands that also work in a sealed space.
 #[derive(Debug, Subcommand)]

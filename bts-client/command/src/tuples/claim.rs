@@ -11,7 +11,7 @@ use crate::keys::hold::LeaseTtl;
 use crate::output::Output;
 use crate::process::run::Observer;
 use crate::process::signals::Signals;
-use crate::value::Writing;
+use crate::writing::Writing;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ClaimOptions {

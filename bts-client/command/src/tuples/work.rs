@@ -15,7 +15,8 @@ use crate::output::Output;
 use crate::process::run::Observer;
 use crate::process::signals::Signals;
 use crate::tasks::work::{print_summary, watch_cluster};
-use crate::value::{Writing, seconds, seconds_or_zero};
+use crate::value::{seconds, seconds_or_zero};
+use crate::writing::Writing;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct WorkOptions {

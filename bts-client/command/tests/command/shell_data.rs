@@ -150,7 +150,7 @@ fn shell_sealed_space_follows_its_members() {
         (&format!("{bob} rdp '(1, _, 52)'"), 2, ""),
         ("bts out '(1, \"erin\", 99)'", 4, ""),
         (
-            &format!("bts --raw dump | bob --raw load -; {bob} purge '(_, _, _)'; {bob} dump"),
+            &format!("bts --raw dump | eve --raw load -; {bob} purge '(_, _, _)'; {bob} dump"),
             0,
             "1 tuples loaded\n1\n(1, \"carol\", 52)\n",
         ),

@@ -13,12 +13,14 @@ fn shell_replacements_inherit_access_lists() {
         bob claim '("in", 3)' -- sed 's/in/seen/; p'
         bob swap --readers all '("in", 4)' '("shown", $1)' > old
         bob swap --readers all --takers all '("in", 5)' '("free", $1)' > old
+        bts rd '("seen", 1)' 2>&1 > /dev/full | grep seen || :
         bts count '("seen", _)'; eve dump | sort; eve inp --up-to 9 '(_, _)'"#;
     let printed = "4\n(\"free\", 5)\n(\"shown\", 4)\n(\"free\", 5)\n";
     step(&site, script, printed);
     let script = "bts key set --takers bob k 1; bob key set k 2; bts counter add k; code eve key set k 0 2> log
-        bts key set --takers all k 4; eve key set k 5";
-    step(&site, script, "3\ncode 4\n");
+        bts key set --takers all k 4; eve key set k 5
+        bts key set --takers alice --ttl 500 own 1; bts key set own 2; code eve key set own 0 2> log";
+    step(&site, script, "3\ncode 4\ncode 4\n");
 }
 
 #[test]
@@ -45,14 +47,27 @@ fn shell_task_with_named_workers_is_private() {
 }
 
 #[test]
+fn shell_result_that_was_not_printed_stays_unread() {
+    let site = Site::with_processes(1, "", "");
+    let script = r#"seq 3 | push q; work q -- cat > out; echo 4 | bts tasks push q --id slow > out
+        reports() { bts --raw dump | grep -c '^("task read"' || :; }
+        code bts --timeout 1 tasks wait q slow $(cat ids) 2> log; bts tasks results q 2> log > /dev/full || :; reports
+        bts tasks results q > out; bts tasks results q > out; reports"#;
+    step(&site, script, "code 3\n0\n1\n");
+}
+
+#[test]
 fn shell_outputs_of_private_files_are_private() {
     let site = Site::with_processes(1, "", "");
     let script = r#"umask 022; echo 1 > open; echo 2 > secret; chmod 600 secret
         printf 'open\nsecret\n' | bts tasks map q --file {} --return {}.copy --return {}.key -- sh -c '
             cat $1 > $1.copy; umask 077; echo 3 > $1.key' sh {}
         echo secret | bts tasks map q --file {} --results all -- cat {} > out
-        stat -c %a open.copy open.key secret.copy all/secret/stdout"#;
-    step(&site, script, "644\n600\n600\n600\n");
+        stat -c %a open.copy open.key secret.copy all/secret/stdout
+        mkdir -m 750 team; echo 4 > team/in
+        echo x | bts tasks map q --file team --return a --return b -- sh -c 'echo 5 > a; mkdir -m 700 b; echo 6 > b/c'
+        stat -c %a a b/c"#;
+    step(&site, script, "644\n600\n600\n600\n640\n600\n");
 }
 
 #[test]

@@ -398,7 +398,7 @@ fn shell_results_stay_in_the_queue() {
     step(&site, script, printed);
     let script = "echo x | push none --keep-results 0; work none -- cat > out; code bts tasks wait none $(cat ids)
         echo x | push none; work none --keep-results 0 -- cat > out; bts tasks results none
-        seq 40 | push few; start work few --results-max 5 -- cat
+        seq 40 | push few; start work few --results-max 5 -- true
         eventually 'counts few | grep -E \"few 0 0 0 0 1?[0-9] \"'";
     step(&site, script, "code 2\n");
     // Any client can write the tuple of a task.

@@ -99,10 +99,16 @@ impl<M: Mode> Space<M> {
             .map(|marker| [template.patterns(), &[marker, text.clone()]].concat())
             .into_iter()
             .map(Template::new)
-            .find(|letters| {
-                let stored = self.encode_template(letters);
-                stored.is_ok_and(|stored| stored.check().is_ok())
-            })
+            .find(|letters| self.is_searchable(letters))
+    }
+
+    /// Returns false if no tuple of this handle can match a template.
+    pub(super) fn is_searchable(&self, template: &Template) -> bool {
+        match self.encode_template(template) {
+            Ok(stored) => stored.check().is_ok(),
+            // The search itself reports this error.
+            Err(error) => matches!(error, Error::Sealed { .. }),
+        }
     }
 
     /// Lists the letters of the matching tuples. An unreadable candidate is an error, because it

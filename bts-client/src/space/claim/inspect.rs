@@ -173,8 +173,7 @@ impl<M: Mode> Space<M> {
     #[doc(hidden)]
     pub fn templates_for(&self, template: Option<&Template>) -> Vec<Template> {
         let all = (0..=FIELDS_MAX).map(|length| Template::new(vec![Pattern::Any; length]));
-        let is_valid =
-            |any: &Template| self.encode_template(any).is_ok_and(|it| it.check().is_ok());
+        let is_valid = |any: &Template| self.is_searchable(any);
         template.map_or_else(|| all.filter(is_valid).collect(), |one| vec![one.clone()])
     }
 

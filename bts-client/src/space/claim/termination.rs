@@ -49,6 +49,7 @@ impl<M: Mode> Space<M> {
 
     pub(in crate::space) async fn await_completion(&self, template: Template) -> Result<(), Error> {
         let pending = self.encode_template(&template.clone().with_scope(Scope::Pending))?;
+        self.check_not_overlooked().await?;
         loop {
             self.poll_until_none(&pending).await?;
             // A letter appears before its tuple disappears, so this read misses none.

@@ -21,7 +21,7 @@ use crate::tasks::inspect::info::TaskInfo;
 use crate::tasks::inspect::logs::{self, LogPart};
 use crate::tasks::inspect::payload::{self, Payload};
 use crate::tasks::inspect::pending_reason::{self, Cause, PendingReason};
-use crate::tasks::inspect::reading::Unread;
+use crate::tasks::inspect::reading::{Delivery, Unread};
 use crate::tasks::ordinary::{self, Heartbeat};
 use crate::tasks::record::names::Need;
 use crate::tasks::record::tuple::Phase;
@@ -142,12 +142,21 @@ impl<R> Handle<R> {
     where
         R: DeserializeOwned,
     {
+        let (ended, delivery) = self.ended_unread().await?;
+        delivery.confirm();
+        Ok(ended)
+    }
+
+    /// Works like [`ended`](Self::ended), for a caller that may fail to pass the outcome on.
+    #[doc(hidden)]
+    pub async fn ended_unread(&self) -> Result<(Ended<R>, Delivery), Error>
+    where
+        R: DeserializeOwned,
+    {
         let (ended, unread) = calls::run(self.wait_for_end()).await?;
         let ended = decoded(&self.id, ended)?;
-        if let Some(unread) = unread {
-            unread.acknowledge(&ended.result);
-        }
-        Ok(ended)
+        let delivery = Unread::delivery(unread, &ended.result);
+        Ok((ended, delivery))
     }
 
     /// Removes the task if it has finished, which frees its id. Returns whether the task was

@@ -21,7 +21,7 @@ use crate::runtime::mutex::lock;
 use crate::runtime::stream::ResultStream;
 use crate::tasks::checked::{Checked, Verdict, entry, settle_all};
 use crate::tasks::inspect::found::{Ended, Found, Target, or_failed};
-use crate::tasks::inspect::reading::Earlier;
+use crate::tasks::inspect::reading::{Delivery, Earlier, Unread};
 use crate::tasks::ordinary;
 use crate::tasks::record::Task;
 use crate::tasks::record::tuple::{Phase, Position};
@@ -57,7 +57,7 @@ where
 {
     /// Returns the finished tasks of this client key and of the [trusted](Self::trust) submitters,
     /// for each submitter roughly in completion order. The tasks stay in the queue, and those of this
-    /// client key now [count as read](Self::keep_results). An unreadable
+    /// client key [count as read](Self::keep_results) once you ask for the next item. An unreadable
     /// result counts as a failure. The checked tasks of other clients are omitted.
     ///
     /// # Errors
@@ -167,12 +167,18 @@ where
 {
     let skipped = Arc::new(Mutex::new(Skipped::new(queue.entries())));
     let earlier = Arc::<Earlier>::default();
-    ResultStream::new(tasks.try_filter_map(move |listed| {
+    let all = tasks.try_filter_map(move |listed| {
         let queue = queue.clone();
         let skipped = Arc::clone(&skipped);
         let earlier = Arc::clone(&earlier);
         async move { read(&queue, listed, &skipped, &earlier).await }
-    }))
+    });
+    // A program that asks for the next result has dealt with the previous one.
+    let then_confirm = |(finished, delivery): (_, Delivery)| {
+        let confirming = stream::once(async { delivery.confirm() }).filter_map(|()| ready(None));
+        stream::once(ready(Ok(finished))).chain(confirming)
+    };
+    ResultStream::new(all.map_ok(then_confirm).try_flatten())
 }
 
 /// Returns `None` if the task is gone, or this handle must not or cannot use it.
@@ -181,7 +187,7 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
     listed: Found,
     skipped: &Mutex<Skipped>,
     earlier: &Earlier,
-) -> Result<Option<Finished<T, R>>, Error> {
+) -> Result<Option<(Finished<T, R>, Delivery)>, Error> {
     if !listed.state().is_finished() || listed.check_own(queue).is_err() {
         return Ok(None);
     }
@@ -210,13 +216,15 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
     let unread = earlier.unread(queue, &listed, &ended).await?;
     let Ended { result, verdict } = ended;
     let result = result.and_then(|field| from_field(&field).map_err(Failed::unreadable));
-    if let Some(unread) = unread {
-        unread.acknowledge(&result);
-    }
-    Ok(Some(Finished {
-        id: id.clone(),
-        task,
-        result,
-        verdict,
-    }))
+    let delivery = Unread::delivery(unread, &result);
+    let id = id.clone();
+    Ok(Some((
+        Finished {
+            id,
+            task,
+            result,
+            verdict,
+        },
+        delivery,
+    )))
 }

@@ -33,10 +33,10 @@ const WRITE_TIME: Duration = Duration::from_secs(600);
 
 /// The acknowledgements that a client has not written yet.
 #[derive(Debug)]
-pub(crate) struct Unwritten {
+struct Unwritten {
     /// `None` while no background task writes them.
     batches: Mutex<Option<Vec<Batch>>>,
-    noted: SharedLru<Listed, ()>,
+    noted: SharedLru<Listed, bool>,
 }
 
 /// A result that stays until it is acknowledged.
@@ -49,6 +49,12 @@ pub(crate) struct Unread {
     is_success: bool,
 }
 
+/// An outcome on its way to the user. It counts as read only once the delivery is confirmed.
+#[doc(hidden)]
+#[derive(Debug)]
+#[must_use]
+pub struct Delivery(Option<Unread>);
+
 /// The earlier acknowledgements of a queue, for a reader that would otherwise repeat many of them.
 #[derive(Debug, Default)]
 pub(crate) struct Earlier(OnceCell<HashSet<Listed>>);
@@ -60,12 +66,15 @@ struct Batch {
     results: Vec<Listed>,
 }
 
-impl Default for Unwritten {
-    fn default() -> Self {
-        Self {
-            batches: Mutex::default(),
-            noted: SharedLru::new(),
-        }
+impl Unwritten {
+    fn of(queue: &Queue) -> &Self {
+        let state = queue.entries().shared.of_tasks.get_or_init(|| {
+            Box::new(Self {
+                batches: Mutex::default(),
+                noted: SharedLru::new(),
+            })
+        });
+        state.downcast_ref().expect("only this function sets it")
     }
 }
 
@@ -107,18 +116,22 @@ impl Unread {
         }))
     }
 
-    /// Notes that the program has received this outcome, unless this client has failed to decode or
-    /// save a success.
-    pub(crate) fn acknowledge<R>(self, outcome: &Result<R, Failed>) {
-        if self.is_success && outcome.is_err() {
-            return;
-        }
+    /// Returns the delivery of this outcome, unless this client has failed to decode or save a
+    /// success.
+    pub(crate) fn delivery<R>(unread: Option<Self>, outcome: &Result<R, Failed>) -> Delivery {
+        Delivery(unread.filter(|unread| !unread.is_success || outcome.is_ok()))
+    }
+
+    fn acknowledge(self) {
         let shared = &self.queue.entries().shared;
-        let unwritten = &shared.unwritten;
-        if shared.check_process().is_err() || unwritten.noted.get(&self.result).is_some() {
+        if shared.check_process().is_err() {
             return;
         }
-        unwritten.noted.set(self.result, ());
+        let unwritten = Unwritten::of(&self.queue);
+        if unwritten.noted.get(&self.result) == Some(true) {
+            return;
+        }
+        unwritten.noted.set(self.result, true);
         let mut guard = lock(&unwritten.batches);
         let is_first = guard.is_none();
         let batches = guard.get_or_insert_default();
@@ -140,6 +153,12 @@ impl Unread {
         if is_first {
             let _ = shared.spawn(write_all(self.queue.clone()));
         }
+    }
+}
+
+impl Delivery {
+    pub fn confirm(self) {
+        self.0.into_iter().for_each(Unread::acknowledge);
     }
 }
 
@@ -184,7 +203,7 @@ async fn saves_all(queue: &Queue, found: &Found) -> Result<bool, Error> {
 fn write_all(queue: Queue) -> impl Future<Output = ()> + Send {
     let shutdown = queue.entries().shared.shutdown.guard();
     async move {
-        let unwritten = &queue.entries().shared.unwritten;
+        let unwritten = Unwritten::of(&queue);
         loop {
             tokio::select! {
                 biased;
@@ -196,6 +215,9 @@ fn write_all(queue: Queue) -> impl Future<Output = ()> + Send {
             let write = |mut batch: Batch| async move {
                 batch.queue.space.entries.timeout = Timeout::Total(WRITE_TIME);
                 if let Err(error) = calls::run(Box::pin(batch.write())).await {
+                    for result in batch.results {
+                        unwritten.noted.set(result, false);
+                    }
                     let queue = &batch.queue.name;
                     tracing::warn!(queue, "results stay until they are read again: {error}");
                 }

@@ -328,29 +328,53 @@ pub(super) fn is_executable(metadata: &Metadata) -> bool {
     };
 }
 
-/// Returns whether only the owner may read a file.
-pub(crate) fn is_private(metadata: &Metadata) -> bool {
-    #[cfg(unix)]
-    return std::os::unix::fs::MetadataExt::mode(metadata) & 0o044 == 0;
-    #[cfg(not(unix))]
-    return {
-        let _ = metadata;
-        false
-    };
-}
+/// The permissions that a copy of a file must not have, so that it has no further readers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Denied(u32);
 
-/// Removes all permissions of other users.
-pub(crate) fn make_private(path: &Path) -> io::Result<()> {
-    #[cfg(unix)]
-    {
-        use std::os::unix::fs::PermissionsExt;
-        let file = File::open(path)?;
-        let mode = file.metadata()?.permissions().mode();
-        file.set_permissions(fs::Permissions::from_mode(mode & 0o700))?;
-        file.sync_all()?;
+impl Denied {
+    pub(crate) const ALL: Self = Self(0o077);
+
+    /// Considers the file `name` and its directories within `root`. An absent file may be private.
+    pub(crate) fn at(root: &Path, name: &Path) -> Self {
+        let parts = name.ancestors().filter(|part| !part.is_empty());
+        let denied = parts.map(|part| {
+            root.join(part)
+                .metadata()
+                .map_or(Self::ALL, |it| Self::of(&it))
+        });
+        denied.fold(Self::default(), Self::or)
     }
-    let _ = path;
-    Ok(())
+
+    pub(crate) fn of(metadata: &Metadata) -> Self {
+        #[cfg(unix)]
+        let mode = std::os::unix::fs::MetadataExt::mode(metadata);
+        #[cfg(not(unix))]
+        let mode = 0o777;
+        let needed = if metadata.is_dir() { 0o111 } else { 0o444 };
+        let classes = [0o070, 0o007].into_iter();
+        Self(classes.filter(|class| mode & needed & class == 0).sum())
+    }
+
+    pub(crate) fn or(self, other: Self) -> Self {
+        Self(self.0 | other.0)
+    }
+
+    /// Removes these permissions from a file or directory.
+    pub(crate) fn apply(self, path: &Path) -> io::Result<()> {
+        #[cfg(unix)]
+        if self != Self::default() {
+            use std::os::unix::fs::PermissionsExt;
+            let file = File::open(path)?;
+            let mode = file.metadata()?.permissions().mode();
+            if mode & self.0 != 0 {
+                file.set_permissions(fs::Permissions::from_mode(mode & !self.0))?;
+                file.sync_all()?;
+            }
+        }
+        let _ = path;
+        Ok(())
+    }
 }
 
 /// Sets the execute permission wherever the read permission is set, or clears all execute bits.

@@ -175,7 +175,7 @@ impl Files {
     /// path.
     pub fn save(&self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
         let output = OutputTree {
-            is_private: false,
+            denied: Default::default(),
             path: self.directory.join(path),
             files: [(PathBuf::new(), Content::Bytes(bytes.into()))].into(),
         };

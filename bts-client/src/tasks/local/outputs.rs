@@ -16,7 +16,7 @@ use bts_link::hex;
 use bts_link::os::durable::{self, Visibility, directory_of};
 use sha2::{Digest as _, Sha256};
 
-use super::disk::{self, Confined, hash_of_file};
+use super::disk::{self, Confined, Denied, hash_of_file};
 use super::output_index::{Digest, OutputIndex};
 use crate::error::Error;
 use crate::error::failed::{Failed, FailureReason};
@@ -61,8 +61,8 @@ pub(crate) struct OutputTree {
     /// Keyed by the name within the output. The empty name is the output itself. An empty map means
     /// that the path must not exist.
     pub(crate) files: BTreeMap<PathBuf, Content>,
-    /// Whether all files are private, and not only those that their program made private.
-    pub(crate) is_private: bool,
+    /// What the inputs of the task deny to other users.
+    pub(crate) denied: Denied,
 }
 
 #[derive(Debug)]
@@ -121,8 +121,8 @@ pub(crate) struct Staged {
     saver: Saver,
     /// The final path, the contents and the staging path of each output.
     outputs: Vec<(PathBuf, Tree, PathBuf)>,
-    /// The staging paths of the files that only their owner may read.
-    private: Vec<PathBuf>,
+    /// The staging path of each file, and what the file denies.
+    private: Vec<(PathBuf, Denied)>,
     /// Keyed by the parent directory of the outputs.
     scratches: BTreeMap<PathBuf, ScratchDirectory>,
 }
@@ -242,8 +242,8 @@ impl Staged {
                 changes.push((path, new, place));
             }
         }
-        for place in &self.private {
-            disk::make_private(place).map_err(SaveError::writing(place))?;
+        for (place, denied) in &self.private {
+            denied.apply(place).map_err(SaveError::writing(place))?;
         }
         for (path, new, _) in &changes {
             let both = output_index.get(path).iter().cloned().chain(new.digest());
@@ -302,12 +302,9 @@ impl Staged {
         for (within, content) in output.files {
             let place = join(&root, &within);
             let older = join(&output.path, &within).symlink_metadata();
-            if output.is_private
-                || matches!(&content, Content::Stored(_, packed) if packed.is_shared)
-                || older.is_ok_and(|older| disk::is_private(&older))
-            {
-                self.private.push(scratch.path().join(&place));
-            }
+            let older = older.map_or(Denied::default(), |older| Denied::of(&older));
+            let denied = content.denied().or(output.denied).or(older);
+            self.private.push((scratch.path().join(&place), denied));
             match content {
                 Content::Bytes(bytes) => {
                     let mut file = directory.create_file(&place)?;
@@ -345,6 +342,15 @@ impl Drop for Staged {
     }
 }
 
+impl Content {
+    fn denied(&self) -> Denied {
+        match self {
+            Self::Stored(_, packed) if packed.is_shared => Denied::ALL,
+            _ => Denied::default(),
+        }
+    }
+}
+
 impl OutputTree {
     fn tree(&self) -> Tree {
         let hash_of = |content: &Content| match content {
@@ -363,6 +369,10 @@ impl OutputTree {
         remove_abandoned(&unfinished, SCRATCH_PREFIX);
         let _ = fs::remove_dir(unfinished);
         for (name, content) in &self.files {
+            content
+                .denied()
+                .or(self.denied)
+                .apply(&join(&self.path, name))?;
             if let Content::Stored(_, packed) = content {
                 disk::update_attributes(&join(&self.path, name), packed)?;
             }
@@ -580,7 +590,7 @@ mod tests {
     fn output(path: &Path, files: &Files) -> OutputTree {
         let content = |(name, byte): (&&str, &u8)| (name.into(), Content::Bytes(vec![*byte]));
         OutputTree {
-            is_private: false,
+            denied: Denied::default(),
             path: path.into(),
             files: files.iter().map(content).collect(),
         }

@@ -277,9 +277,7 @@ impl<R: DeserializeOwned> Map<R> {
         self.verdict = output.ended.verdict;
         let result = output.ended.result;
         let result = result.and_then(|field| from_field(&field).map_err(Failed::unreadable));
-        if let Some(unread) = unread {
-            unread.acknowledge(&result);
-        }
+        Unread::delivery(unread, &result).confirm();
         result
     }
 }

@@ -216,7 +216,8 @@ pub(crate) struct History {
     pub(crate) lost: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) declines: u32,
-    /// The hashes of the names of the workers that declined the task.
+    /// The hashes of the names of the workers that declined the task, or the salt of a private
+    /// outcome.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) decliners: Vec<u32>,
     /// Set if a batch took too long and was truncated: only this many inputs still belong to the

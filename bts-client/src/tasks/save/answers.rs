@@ -12,7 +12,7 @@ use super::directories::{Names, text_of_log};
 use crate::error::{Error, Unusable};
 use crate::tasks::checked::{Stance, Tally, Vote};
 use crate::tasks::inspect::logs::{self, LogPart};
-use crate::tasks::local::disk;
+use crate::tasks::local::disk::Denied;
 use crate::tasks::local::files::Files;
 use crate::tasks::store::Queue;
 use crate::tasks::store::unpack::bytes_in;
@@ -39,7 +39,9 @@ pub(crate) async fn save(
     let create = move |_: &Files| {
         create_empty(&created)?;
         // The answers are encrypted for the submitter, and may stem from private files.
-        disk::make_private(&created).map_err(Error::file("write", &created))
+        Denied::ALL
+            .apply(&created)
+            .map_err(Error::file("write", &created))
     };
     queue.on_disk(create).await?;
     let log = logs::read(queue.clone(), tally.clone().into(), false).await?;

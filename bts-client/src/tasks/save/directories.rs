@@ -136,7 +136,7 @@ fn remove_failure(path: PathBuf) {
         let _ = Files::default().saver().save(vec![OutputTree {
             path,
             files,
-            is_private: false,
+            denied: Default::default(),
         }]);
     }
 }

@@ -172,7 +172,8 @@ impl Queue {
 
     /// Returns the access lists of new tasks.
     pub(crate) fn access(&self) -> Access {
-        let take = self.entries().options.access.take.clone();
+        let mut take = self.entries().options.access.take.clone();
+        take.iter_mut().for_each(Vec::dedup);
         let read = self.readers_with(take.as_deref());
         Access { read, take }
     }
@@ -386,6 +387,11 @@ impl Queue {
         if let Step::Next(task) = &mut next {
             task.history.is_passed_on |= event.passes_on() && stored.author != Some(self.me());
             if stored.has_signed_outcomes() && task.is_finished() && !stored.task.is_finished() {
+                if stored.access.read.is_some() && task.owes_notice() {
+                    // Every client can read the hash of the outcome in a latch. Earlier releases
+                    // hash only the fields that they know, so the salt replaces an obsolete one.
+                    task.history.decliners = host::random::<[u32; 3]>().into();
+                }
                 task.history.signature = self.sign_outcome(stored, task);
             }
         }

@@ -14,7 +14,7 @@ use crate::error::failed::{Failed, FailureReason};
 use crate::error::{Error, Unusable};
 use crate::large::reference::bytes_of;
 use crate::large::transfer::{self, DownloadError};
-use crate::tasks::local::disk::{self, Confined, write_attributes};
+use crate::tasks::local::disk::{Confined, Denied, write_attributes};
 use crate::tasks::local::files::{Files, ResultDirectory, Saving};
 use crate::tasks::local::outputs::{Content, MissingFile, OutputTree, SaveError};
 use crate::tasks::record::Form;
@@ -31,8 +31,7 @@ type BundleFile<'a> = (&'a FileName, &'a Manifest, &'a ManifestEntry);
 #[derive(Debug, Default)]
 pub(crate) struct Wanted {
     pub(crate) returns: Vec<Return>,
-    /// Whether only their owner may read them.
-    is_private: bool,
+    denied: Denied,
 }
 
 impl Queue {
@@ -64,30 +63,27 @@ impl Queue {
     ) -> Result<Wanted, Unusable> {
         let returns = self.wanted_patterns(entry, input).await?;
         let saves_any = !returns.is_empty() || matches!(self.files.saving, Saving::Within(_));
-        let is_private = saves_any && self.has_private_input(entry, input).await?;
-        Ok(Wanted {
-            returns,
-            is_private,
-        })
+        let mut denied = Denied::default();
+        if saves_any && input.0 == Form::Files {
+            denied = self.denied_by_inputs(entry, input.1).await?;
+        }
+        Ok(Wanted { returns, denied })
     }
 
-    /// Returns whether a task may have uploaded a private file. A manifest has no permissions, so
-    /// this is also true if this host lacks one of the files.
-    async fn has_private_input(
-        &self,
-        entry: &VersionId,
-        (form, input): (Form, &Field),
-    ) -> Result<bool, Unusable> {
-        if form != Form::Files {
-            return Ok(false);
-        }
-        let brought = self.input_of(entry, form, input).await?.manifest;
+    /// A manifest has no permissions, so a file that this host no longer has counts as private.
+    async fn denied_by_inputs(&self, entry: &VersionId, input: &Field) -> Result<Denied, Unusable> {
+        let brought = self.input_of(entry, Form::Files, input).await?.manifest;
         let check = move |files: &Files| {
-            let mut names = brought.iter().flat_map(|list| list.files.keys());
-            Ok(names.any(|name| {
-                let metadata = files.path_of(name.as_path()).metadata();
-                !metadata.is_ok_and(|metadata| !disk::is_private(&metadata))
-            }))
+            let denied = |(name, sent): (&FileName, &ManifestEntry)| {
+                let local = files.path_of(name.as_path()).metadata();
+                if local.is_ok_and(|local| sent.is_directory() || local.len() == sent.root.length) {
+                    Denied::at(&files.directory, name.as_path())
+                } else {
+                    Denied::ALL
+                }
+            };
+            let all = brought.iter().flat_map(|list| &list.files).map(denied);
+            Ok(all.fold(Denied::default(), Denied::or))
         };
         Ok(self.on_disk(check).await?)
     }
@@ -164,7 +160,7 @@ impl Queue {
             }
         };
         for output in &mut outputs {
-            output.is_private = wanted.is_private;
+            output.denied = wanted.denied;
         }
         if outputs.is_empty() {
             return Ok(Ok(value));
@@ -240,7 +236,7 @@ impl Queue {
         OutputTree {
             path: self.files.path_of(&base),
             files: files.into_iter().map(within).collect(),
-            is_private: false,
+            denied: Denied::default(),
         }
     }
 
@@ -339,7 +335,7 @@ fn result_directory(
     OutputTree {
         path: directory.path.clone(),
         files,
-        is_private: false,
+        denied: Denied::default(),
     }
 }
 

@@ -21,7 +21,7 @@ use crate::large::reference::Reference;
 use crate::large::source::{Bytes, Directory};
 use crate::runtime::host;
 use crate::runtime::mutex::lock;
-use crate::tasks::local::disk::{Confined, is_private, read_attributes, write_attributes};
+use crate::tasks::local::disk::{Confined, Denied, read_attributes, write_attributes};
 use crate::tasks::local::files::{Scanned, total_length};
 use crate::tasks::record::bundle::{FILES_MAX, Manifest, ManifestEntry};
 use crate::tasks::record::names::FileName;
@@ -230,7 +230,8 @@ impl Workspace {
             }
             let source = Bytes::Within(Arc::<Self>::clone(&self), name.as_path().into());
             let mut scanned = Scanned::of(source, is_checked.then(host::random))?;
-            scanned.packed.is_shared = is_private(&metadata);
+            scanned.packed.is_shared =
+                Denied::at(self.directory.path(), name.as_path()) == Denied::ALL;
             if !is_checked {
                 read_attributes(&mut scanned.packed, &metadata);
             }

@@ -203,6 +203,7 @@ fn operations_only_the_name_the_policy_and_the_client_itself_can_seal_a_space() 
         "remove",
         "dump",
         "claims ls",
+        "claims retry",
     ] {
         site.expect(
             &format!("bob --space a.sealed {search} '(_)'"),
@@ -215,6 +216,10 @@ fn operations_only_the_name_the_policy_and_the_client_itself_can_seal_a_space() 
         eve --space a.sealed --sealed eve purge '(_)' && bob --space a.sealed --sealed alice count '(_)'";
     site.expect(purge, 0, "0\n1\n");
     site.expect("alice --space pay --raw seal create --fields open bob && bob --space pay --sealed alice out '(1)'", 0, "");
+    site.expect("bob --space a.sealed claims ls", 4, "is sealed");
+    for search in ["count", "wait-none"] {
+        site.expect(&format!("bob --space pay {search} '(_)'"), 4, "is sealed");
+    }
     let writes = [
         "out '(1)'",
         "swapp '(_)' '(1)'",
