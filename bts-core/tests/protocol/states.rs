@@ -129,9 +129,11 @@ fn dropping_an_author_spares_what_it_has_only_claimed() {
         [*id.origin(), SIGNER]
             .map(|key| Selection::Author(key).contains(&id, &SIGNER, new.attributes.as_ref()))
     };
+    let open = || NewTuple::from(free().tuple);
+    assert_eq!(droppers(&open()), [false, true]);
     assert_eq!(droppers(&free()), [false, true]);
-    assert_eq!(droppers(&free().claimed(1000)), [true, false]);
-    assert_eq!(droppers(&free().anonymous()), [true, false]);
+    assert_eq!(droppers(&open().claimed(1000)), [true, false]);
+    assert_eq!(droppers(&open().anonymous()), [true, false]);
 }
 
 #[test]

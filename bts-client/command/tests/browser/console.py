@@ -244,7 +244,7 @@ def task_has_its_result_files_and_dependencies(page):
     label = json.dumps({"label": f"align (sample={ATTACK})"})
     bts(*tasks, "push", ATTACK, "--id", "first", "--return", "report.txt", stdin=label)
     bts(*tasks, "push", ATTACK, "--id", "second", "--after", "first", stdin="second step")
-    bts(*as_client("producer"), *tasks, "push", ATTACK, "--id", "private", "--workers", "producer", stdin="private")
+    bts(*as_client("producer"), *tasks, "push", ATTACK, "--id", "private", "--workers", "producer", "--readers", "all", stdin="private")
     queue = f"/spaces/steps/queues/{quote(ATTACK, safe='')}"
     go(page, f"{queue}/tasks/producer/private")
     expect(page.locator("#title h2")).to_have_text("private")

@@ -143,17 +143,17 @@ fn shell_sealed_space_follows_its_members() {
             "0\n",
         ),
         (
+            "bts --raw dump | bob --raw load -; bts --sealed alice purge '(_, _, _)'",
+            0,
+            "1 tuples loaded\n1\n",
+        ),
+        (
             &format!("{bob} rdp '(1, \"carol\", int)'; {bob} dump"),
             0,
             &"(1, \"carol\", 52)\n".repeat(2),
         ),
         (&format!("{bob} rdp '(1, _, 52)'"), 2, ""),
         ("bts out '(1, \"erin\", 99)'", 4, ""),
-        (
-            &format!("bts --raw dump | eve --raw load -; {bob} purge '(_, _, _)'; {bob} dump"),
-            0,
-            "1 tuples loaded\n1\n(1, \"carol\", 52)\n",
-        ),
         (&format!("{bob} key set password 1"), 2, ""),
         ("bts --sealed alice seal replace --remove eve", 2, ""),
         (

@@ -38,7 +38,7 @@ fn shell_task_with_named_workers_is_private() {
     // eve may not read the dependencies.
     let script = r#"for id in a b; do echo $id | push chain --id $id --workers bob --attempts 1; done
         echo c | push chain --id c --workers eve --after a --after b
-        eve tasks work chain -- cat > out 2> log &
+        bts --config ../eve.toml tasks work chain -- cat > out 2> log &
         bob tasks work chain --until-empty -- grep b > out 2> log
         code bts tasks wait chain c 2> log
         bts tasks retry chain a > out; bts tasks retry chain c > out; eventually 'has chain c "state *blocked"'

@@ -148,6 +148,10 @@ impl<R> Handle<R> {
     }
 
     /// Works like [`ended`](Self::ended), for a caller that may fail to pass the outcome on.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future loses nothing.
     #[doc(hidden)]
     pub async fn ended_unread(&self) -> Result<(Ended<R>, Delivery), Error>
     where

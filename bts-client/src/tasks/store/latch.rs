@@ -31,7 +31,7 @@ use crate::access::now_ms;
 use crate::error::{Error, if_usable};
 use crate::large::reference::bytes_of;
 use crate::runtime::calls;
-use crate::tasks::record::tuple::{expiring_after, expiring_with, parent_of};
+use crate::tasks::record::tuple::{self, expiring_after, expiring_with, parent_of};
 use crate::tasks::record::{Event, Notice, TaskState};
 use crate::tuple::{Field, Tuple};
 
@@ -174,7 +174,8 @@ impl Queue {
         let Some(entry) = parent_of(&latch) else {
             return Ok(Progress::Failed("was removed before it succeeded"));
         };
-        let current = self.current(entry).await?;
+        let found = self.entries().find_entry(entry, tuple::FIELDS).await?;
+        let current = found.as_ref().and_then(|found| self.verify(found).ok());
         let author = current.as_ref().and_then(|stored| stored.author);
         let current = current.map(|stored| stored.task);
         let task = current.filter(|task| self.digest_of(entry, task) == awaited.digest);
@@ -183,6 +184,7 @@ impl Queue {
             Some((TaskState::Done, task)) => judge(&latch, Some(Proof::of(&task)), author),
             Some((TaskState::Failed, _)) => Progress::Failed("failed"),
             Some((TaskState::Cancelled, _)) => Progress::Failed("was cancelled"),
+            None if found.is_some() => Progress::Failed("was removed before it succeeded"),
             None if rank == Some(FAILED) => Progress::Failed("failed or was cancelled"),
             // The dependency is unfinished, private, or removed. In each case, the latch will change.
             _ => Progress::Unfinished(latch.id),

@@ -85,7 +85,7 @@ async fn task_without_its_access_lists_does_not_run() -> Outcome {
         .1
         .with_access(Access { read: None, take });
     let task = space.tasks::<u32, u32>("q").push(1).await?;
-    change(&bob, task.id(), |task| task).await?;
+    change(&bob.allow_any_taker(), task.id(), |task| task).await?;
     runs_nothing(&queue, until_gone(&bob, &with_id(task.id()))).await;
     Ok(())
 }

@@ -109,7 +109,7 @@ async fn worker_serves_its_submitters_in_turn() -> Tested {
 async fn stranger_cannot_change_a_task_with_named_workers() -> Tested {
     let (_, bob) = connect_as("bob", "named").await;
     let open = connect("named").await.1.tasks::<u8, u8>("q");
-    let tasks = open.clone().with_workers([]).attempts(1);
+    let tasks = open.clone().with_workers([]).allow_any_reader().attempts(1);
     let failed = tasks.push(1).await?;
     tasks
         .worker()
@@ -137,7 +137,7 @@ async fn stranger_cannot_change_a_task_with_named_workers() -> Tested {
         })
     );
     open.push(3).await?;
-    let cleared = of_bob.clear().await;
+    let cleared = of_bob.clear_all().await;
     assert_matches!(
         cleared,
         Err(Error::Skipped {

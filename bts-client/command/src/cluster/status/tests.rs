@@ -107,8 +107,8 @@ fn status_shows_each_problem_once_and_never_as_ok() {
     assert_eq!(
         reported_problems(&replicas),
         [
-            "replica-1: disk_stalled ok",
-            "replica-0, replica-1: quota ok"
+            r"replica-1: disk_stalled\u{a}ok",
+            r"replica-0, replica-1: quota\u{a}ok"
         ]
     );
 }
@@ -214,8 +214,8 @@ fn refused_link_does_not_blame_the_network() {
     assert_eq!(
         refused_links(&replicas),
         [
-            "replica-0 refuses replica-1: lost records",
-            "replica-1 is refused by replica-0: lost records"
+            r"replica-0 refuses replica-1: lost\u{a}records",
+            r"replica-1 is refused by replica-0: lost\u{a}records"
         ]
     );
 }

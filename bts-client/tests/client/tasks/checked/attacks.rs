@@ -120,7 +120,7 @@ async fn colluding_attesters_and_a_lying_replica_cannot_forge_or_read_a_result()
     }
     // The cheats can clear only their own runs.
     assert_eq!(
-        (eve.queue.clear().await?, kyoto.queue.clear().await?),
+        (eve.queue.clear_all().await?, kyoto.queue.clear_all().await?),
         (1, 1)
     );
     assert_eq!(stances(&task).await[3..], [Differed, Differed]);

@@ -39,7 +39,8 @@ async fn parties(space: &str) -> [Party; 6] {
     let party = async |name| {
         let (client, space) = open(&CLUSTER, name, space).await;
         let space = space.with_timeout(PATIENCE);
-        let (key, queue) = (client.public_key(), space.tasks("q"));
+        // Attackers may read all tasks.
+        let (key, queue) = (client.public_key(), space.tasks("q").allow_any_reader());
         Party { key, space, queue }
     };
     let mut all = join_all(CLIENTS.map(party)).await.into_iter();
