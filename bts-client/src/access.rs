@@ -100,11 +100,19 @@ impl WriteOptions {
             access, unlisted, ..
         } = &mut options;
         access.read = access.read.take().or(read.filter(|_| !unlisted.read));
-        access.take = access
-            .take
-            .take()
-            .or(take.filter(|_| !unlisted.take).map(unlike_a_lease));
+        access.take = access.take.take().or(take.filter(|_| !unlisted.take));
+        options.differ_from_lease();
         options
+    }
+
+    /// Repeats the only key of a take list with a TTL. The content could otherwise count as a lease,
+    /// whose list no replacement inherits.
+    pub(crate) fn differ_from_lease(&mut self) {
+        if let Some(takers) = &mut self.access.take
+            && let ([only], Some(_)) = (&takers[..], self.ttl)
+        {
+            takers.push(*only);
+        }
     }
 
     /// Returns the content for a tuple that is written now.
@@ -123,15 +131,6 @@ impl WriteOptions {
         };
         let attributes = (attributes != content::Attributes::default()).then_some(attributes);
         NewTuple { tuple, attributes }
-    }
-}
-
-/// Repeats the only key of a take list. With a short TTL, the content would otherwise count as a
-/// lease, whose list no replacement inherits.
-pub(crate) fn unlike_a_lease(takers: Vec<PublicKey>) -> Vec<PublicKey> {
-    match takers[..] {
-        [only] => vec![only; 2],
-        _ => takers,
     }
 }
 

@@ -545,13 +545,14 @@ def task_of(function, *args):
         return b"".join(_pickles.Calls(None, (), False).dumps((function, args, {})).parts)
 
 
-def test_foreign_pickles_are_never_loaded(config, other, worker, name, tmp_path):
+def test_foreign_pickles_are_never_loaded(client, config, other, worker, name, tmp_path):
     call = task_of(print, Evil(tmp_path / "call"))
     with bts.connect(other) as mallory:
         queue = mallory.space(name).queue("q")
         with bts.Executor(queue="q", space=name) as executor:
             future = executor.submit(abs, 1)
-            eventually(lambda: queue.info().waiting)
+            eventually(lambda: client.space(name).queue("q").info().waiting)
+            assert not mallory.space(name).rd_all("task", *[...] * 15), "calls are private"
             queue.work(lambda task: b"V" + pickle.dumps(Evil(tmp_path / "result")), until_empty=True)
             foreign = queue.push(call)
             worker("--config", config)

@@ -35,7 +35,7 @@ pub(crate) use own::BINDING;
 pub use watch::Event;
 pub use worker::{Delivery, NewTuples, Worker};
 
-use crate::access::{Access, WriteOptions, unlike_a_lease};
+use crate::access::{Access, WriteOptions};
 use crate::client::Client;
 use crate::config::Timeout;
 use crate::entries::Entries;
@@ -251,9 +251,9 @@ impl<M: Mode> Space<M> {
         for list in access.read.iter_mut().chain(takers) {
             list.extend((!list.contains(&me)).then_some(me));
         }
-        access.take = access.take.map(unlike_a_lease);
         let mut space = self.clone();
         space.entries.options.access = access;
+        space.entries.options.differ_from_lease();
         space
     }
 
@@ -284,6 +284,7 @@ impl<M: Mode> Space<M> {
     pub fn with_ttl(&self, ttl: Duration) -> Self {
         let mut space = self.clone();
         space.entries.options.ttl = Some(ttl);
+        space.entries.options.differ_from_lease();
         space
     }
 

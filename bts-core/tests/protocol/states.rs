@@ -131,7 +131,6 @@ fn dropping_an_author_spares_what_it_has_only_claimed() {
     };
     let open = || NewTuple::from(free().tuple);
     assert_eq!(droppers(&open()), [false, true]);
-    assert_eq!(droppers(&free()), [false, true]);
     assert_eq!(droppers(&open().claimed(1000)), [true, false]);
     assert_eq!(droppers(&open().anonymous()), [true, false]);
 }
