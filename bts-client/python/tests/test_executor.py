@@ -552,7 +552,7 @@ def test_foreign_pickles_are_never_loaded(client, config, other, worker, name, t
         with bts.Executor(queue="q", space=name) as executor:
             future = executor.submit(abs, 1)
             eventually(lambda: client.space(name).queue("q").info().waiting)
-            assert not mallory.space(name).rd_all("task", *[...] * 15), "calls are private"
+            assert not mallory.space(name).rdp("task", *[...] * 15), "calls are private"
             queue.work(lambda task: b"V" + pickle.dumps(Evil(tmp_path / "result")), until_empty=True)
             foreign = queue.push(call)
             worker("--config", config)

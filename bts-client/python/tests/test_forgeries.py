@@ -32,7 +32,7 @@ def forge(request, config, name):
 
     def forge(keeps_list=True):
         with bts.connect(Path(config).with_name("producer.toml")) as named, bts.connect(Path(config).with_name("worker-1.toml")) as stranger:
-            takers = [named.space(name).swap(TASK, list).author_key, stranger.space(name).swap(TASK, with_outcome).author_key]
+            takers = [named.space(name, takers="all").swap(TASK, list).author_key, stranger.space(name).swap(TASK, with_outcome).author_key]
             if keeps_list:
                 named.space(name, takers=sorted(takers)).swap(TASK, list)
 
@@ -84,7 +84,7 @@ def name(request):
 
 @pytest.mark.parametrize("workers", [["producer"], None])
 def test_no_reader_believes_a_stranger(config, space, name, forge, tmp_path, workers):
-    space.queue("q", workers=workers).push("input", id="t")
+    space.queue("q", workers=workers, readers="all").push("input", id="t")
     forge(keeps_list=bool(workers))
     readers = read_in_python(space.queue("q")), read_in_shell(name, tmp_path), read_by_http(config, name), read_in_console(name)
     for reader in readers:
@@ -93,7 +93,7 @@ def test_no_reader_believes_a_stranger(config, space, name, forge, tmp_path, wor
 
 
 def test_no_follower_believes_a_stranger(space, forge):
-    queue = space.queue("q", workers=["producer"])
+    queue = space.queue("q", workers=["producer"], readers="all")
     queue.push("input", id="t")
     with queue.results(follow=True) as followed:
         forge()
@@ -103,7 +103,7 @@ def test_no_follower_believes_a_stranger(space, forge):
 
 
 def test_map_believes_no_stranger(space, forge):
-    with space.queue("q", workers=["producer"]).map(["input"], job="night", return_exceptions=True) as results:
+    with space.queue("q", workers=["producer"], readers="all").map(["input"], job="night", return_exceptions=True) as results:
         eventually(lambda: space.rdp(*TASK))
         forge()
         with working(space.queue("q").work, str):

@@ -116,7 +116,7 @@ def test_options_do_not_collide_with_keywords(client, space, tasks):
         eventually(lambda: waiting.info().state == "scheduled")
         eventually(lambda: any((it.queue, it.slots, it.failed) == ("q", 1, 1) for it in space.workers()))
     assert delayed.info().due > time.time() + 500 < waiting.info().due
-    assert [it._replace(workers=0) for it in space.queues()] == [("q", 0, 0, 2, 0, 0, 1, 1, 0, 0, {})]
+    assert [it._replace(workers=0) for it in space.queues()] == [("q", 0, 0, 2, 0, 0, 1, 1, 0, {})]
     assert tasks.queue(client).clear() == 4
 
 

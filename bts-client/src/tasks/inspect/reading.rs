@@ -180,6 +180,9 @@ impl Earlier {
 
 /// Returns whether this handle saves all files that a task returns.
 async fn saves_all(queue: &Queue, found: &Found) -> Result<bool, Error> {
+    if queue.files.results_directory().is_some() {
+        return Ok(true);
+    }
     let (entry, terms, input) = found.as_pushed();
     let lists = async {
         let pushed = queue.input_of(entry, terms.form, input).await?.manifest;
