@@ -209,9 +209,9 @@ def test_errors(server):
 
 
 def test_sealed_space_gets_no_plain_tuples(server, bts_command, config):
-    seal = ["seal", "create", "--fields", "secret", "--space", "serve-sealed"]
+    seal = ["seal", "create", "--fields", "secret", "--space", "serve.sealed"]
     subprocess.run([*bts_command, *seal, "--config", str(config)], check=True)
-    assert server.error("spaces/serve-sealed/out", tuple=["secret"]) == (403, "refused")
+    assert server.error("spaces/serve.sealed/out", tuple=["secret"]) == (403, "refused")
 
 
 def test_take_of_a_caller_that_disconnects_loses_nothing(server):
