@@ -10,12 +10,11 @@ use bts_core::message::FoundVersion;
 use crate::entries::{ENVELOPE_PREFIX, Entries, seal_marker_of};
 use crate::error::Error;
 use crate::large::reference::bytes_of;
-use crate::tuple::Tuple;
+use crate::tuple::{Field, Tuple};
 
 /// Returns whether the last field of a tuple is marked as a seal.
 pub(super) fn has_seal(tuple: &Tuple) -> bool {
-    let last = tuple.fields().last();
-    last.is_some_and(|last| bytes_of(last).starts_with(ENVELOPE_PREFIX))
+    matches!(tuple.fields().last(), Some(Field::Bytes(last)) if last.starts_with(ENVELOPE_PREFIX))
 }
 
 /// Returns whether a decoded version is sealed, unless only a read can tell.
