@@ -105,8 +105,8 @@ pub(crate) struct Shared {
     pub(crate) of_tasks: std::sync::OnceLock<Box<dyn std::any::Any + Send + Sync>>,
     /// Whether this client key has marked a space as sealed.
     pub(crate) sealed: SharedLru<SpaceName, bool>,
-    /// Whether the marker with this id, of any client key, has ever been written.
-    pub(crate) sealers: SharedLru<VersionId, bool>,
+    /// Whether any client has created a sealing key for a space.
+    pub(crate) has_sealing_key: SharedLru<SpaceName, bool>,
     /// Lower bound for the queue position (*place*) of this client's next task.
     pub(crate) next_place: AtomicU64,
     /// Negative cache of the contents that this client could not read.
@@ -300,7 +300,7 @@ impl Client {
             #[cfg(feature = "tasks")]
             of_tasks: std::sync::OnceLock::new(),
             sealed: SharedLru::new(),
-            sealers: SharedLru::new(),
+            has_sealing_key: SharedLru::new(),
             next_place: AtomicU64::new(0),
             unreadable: SharedLru::new(),
             warned: SharedLru::new(),

@@ -9,6 +9,7 @@ pub(crate) mod count;
 pub(crate) mod lease;
 pub(crate) mod page;
 pub(crate) mod removal;
+pub(crate) mod sealing;
 pub(crate) mod watch;
 
 use std::future::ready;
@@ -20,7 +21,7 @@ use bts_core::client::{
 };
 use bts_core::content::{Content, NewTuple};
 use bts_core::hash::Digest;
-use bts_core::ids::{ContentHash, PublicKey, SpaceName, VersionId};
+use bts_core::ids::{ContentHash, SpaceName, VersionId};
 use bts_core::key;
 use bts_core::limits::FIELDS_MAX;
 use bts_core::message::FoundVersion;
@@ -42,12 +43,6 @@ use crate::tuple::Tuple;
 
 /// How long a call whose wait has failed may take to undo its earlier steps.
 pub(crate) const UNDO_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The first bytes of the last field of a sealed tuple. Handles without the sealing key recognize
-/// the tuple by this prefix.
-pub(crate) const ENVELOPE_PREFIX: &[u8] = b"bts-sealed:";
-
-const SEALED_SUFFIX: &str = ".sealed";
 
 /// Number of changed entries that a listing reads concurrently.
 const READS_AT_ONCE: usize = 64;
@@ -118,101 +113,6 @@ impl Entries {
             options: WriteOptions::default(),
             ..self.clone()
         }
-    }
-
-    /// Returns a handle that also writes into a sealed space.
-    pub(crate) fn even_if_sealed(&self) -> Self {
-        Self {
-            is_plain: false,
-            ..self.clone()
-        }
-    }
-
-    pub(crate) fn seal_marker(&self) -> String {
-        seal_marker_of(&self.shared.public_key())
-    }
-
-    /// Returns whether its name, the policy or this client key says that the space is sealed.
-    pub(crate) async fn is_sealed(&self) -> Result<bool, Error> {
-        if self.is_sealed_for_all()? {
-            return Ok(true);
-        }
-        self.has_seal_marker().await
-    }
-
-    async fn has_seal_marker(&self) -> Result<bool, Error> {
-        match self.get(key::id(&self.name, &self.seal_marker(), 0)).await {
-            Ok(marker) => Ok(marker.value().is_some()),
-            // A client that may not read cannot have written the marker either.
-            Err(Error::Refused { .. }) => Ok(false),
-            Err(error) => Err(error),
-        }
-    }
-
-    /// No mark that a client writes could seal a space for others: any stranger could then block
-    /// their writes.
-    pub(crate) fn is_sealed_for_all(&self) -> Result<bool, Error> {
-        self.shared.check_process()?;
-        Ok(self.name.base().ends_with(SEALED_SUFFIX)
-            || self
-                .shared
-                .cluster()
-                .configuration()
-                .policy()
-                .of(&self.name)
-                .sealed)
-    }
-
-    /// Fails if the handle would write plaintext to a sealed space. Only the first check of an
-    /// unsealed space costs a round trip.
-    pub(crate) async fn check_not_sealed(&self) -> Result<(), Error> {
-        if !self.is_plain {
-            return Ok(());
-        }
-        let (known, space) = (&self.shared.sealed, self.name.keys());
-        let is_sealed = self.is_sealed_for_all()?
-            || match known.get(&space) {
-                Some(is_sealed) => is_sealed,
-                None => Box::pin(self.look_up_sealed(space)).await?,
-            };
-        if is_sealed {
-            Err(Error::Sealed {
-                space: self.name.base().into(),
-            })
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Fails if a search with this handle would overlook the tuples of a space that is known to be
-    /// sealed.
-    pub(crate) fn check_plain_search(&self) -> Result<(), Error> {
-        if self.is_plain
-            && (self.is_sealed_for_all()?
-                || self.shared.sealed.get(&self.name.keys()) == Some(true))
-        {
-            let space = self.name.base().into();
-            return Err(Error::Sealed { space });
-        }
-        Ok(())
-    }
-
-    /// Reads whether the space of these keys is sealed. Concurrent calls share one read.
-    async fn look_up_sealed(&self, space: SpaceName) -> Result<bool, Error> {
-        let known = &self.shared.sealed;
-        let marker = key::id(&self.name, &self.seal_marker(), 1);
-        let turn = self.shared.turn_for(marker, self.timeout).await?;
-        let is_sealed = match known.get(&space) {
-            Some(is_sealed) => is_sealed,
-            None => self.is_sealed().await? || known.get_or_set(space, false),
-        };
-        if is_sealed {
-            // The client does not remember this answer, so each waiting call needs its own read.
-            turn.admit_all();
-        } else {
-            turn.finish();
-        }
-        Ok(is_sealed)
     }
 
     /// Checks that the client may sign a write to this space now.
@@ -647,12 +547,6 @@ impl Entries {
         }
         self.shared.result_of(ended)
     }
-}
-
-/// Returns the name of the key by which a client key marks a space as sealed. No other client can
-/// write it.
-pub(crate) fn seal_marker_of(client: &PublicKey) -> String {
-    key::owned(client, "sealed")
 }
 
 /// Returns all parts of a listing. `read` returns the part at a cursor, and the cursor of the next

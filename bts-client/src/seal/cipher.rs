@@ -20,7 +20,7 @@ use hmac::{Hmac, Mac};
 use serde::{Deserialize, Serialize};
 use sha2::Sha256;
 
-use crate::entries::ENVELOPE_PREFIX;
+use crate::entries::sealing::ENVELOPE_PREFIX;
 use crate::error::Error;
 use crate::large::reference::bytes_of;
 use crate::template::{Pattern, Template};

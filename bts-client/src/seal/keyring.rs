@@ -25,6 +25,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::cipher::{Cipher, Protection, SymmetricKey, decrypt, encrypt, key_number};
+use crate::entries::sealing::KEYRING_LOG;
 use crate::error::{Error, SealingKeyError};
 use crate::runtime::mutex::lock;
 use crate::template::Template;
@@ -36,9 +37,6 @@ const SIGNATURE_PREFIX: &[u8] = b"BTS space key 1 ";
 /// The associated data of the earlier sealing keys. The associated data of a tuple has a different
 /// prefix.
 const EARLIER_KEYS: &[u8] = b"earlier keys";
-
-/// A part of the name of each log with records.
-const LOG_NAME: &str = "space-key/";
 
 /// The location of a value: the hash of the name of its log, and its index.
 pub(crate) type Slot = (NameHash, u64);
@@ -91,7 +89,7 @@ impl Keyring {
         signing_key: SigningKey,
     ) -> Self {
         let state = Mutex::new(State {
-            next_slot: (key::hash_of(&key::owned(&founder, LOG_NAME)), 0),
+            next_slot: (key::hash_of(&key::owned(&founder, KEYRING_LOG)), 0),
             slots: Vec::new(),
             last_hash: Sha256::digest(codec::encode(&(cluster, &space, founder))).into(),
             members: BTreeSet::new(),
@@ -122,7 +120,7 @@ impl Keyring {
     /// Returns the name of the log for the next record. The name is correct only if this client is
     /// a member, or there is no record yet.
     pub(crate) fn next_log(&self) -> String {
-        let first = || key::owned(&self.founder, LOG_NAME);
+        let first = || key::owned(&self.founder, KEYRING_LOG);
         lock(&self.state).keys.last().map_or_else(first, log_after)
     }
 
@@ -331,7 +329,7 @@ impl fmt::Debug for Keyring {
 /// Returns the name of the log for the record that replaces this sealing key.
 fn log_after(key: &SymmetricKey) -> String {
     let secret = Sha256::digest([b"BTS next log ", &key[..]].concat());
-    format!("{LOG_NAME}{}", bts_link::hex(&secret))
+    format!("{KEYRING_LOG}{}", bts_link::hex(&secret))
 }
 
 #[cfg(test)]

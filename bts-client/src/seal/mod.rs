@@ -80,13 +80,13 @@ impl SealingKey {
         layout: &[Protection],
         members: &[PublicKey],
     ) -> Result<Self, Error> {
-        // The read refreshes the policy.
-        if entries.is_plain
-            && !entries.is_sealed_for_all()?
-            && !(entries.is_sealed().await.and(entries.is_sealed_for_all())?)
-        {
-            let space = entries.name.base().into();
-            return Err(SealingKeyError::NotSealed { space }.into());
+        if entries.is_plain && !entries.is_sealed_for_all()? {
+            // The read refreshes the policy.
+            entries.is_sealed().await?;
+            if !entries.is_sealed_for_all()? {
+                let space = entries.name.base().into();
+                return Err(SealingKeyError::NotSealed { space }.into());
+            }
         }
         let key = Self::empty(entries, entries.shared.public_key());
         key.append(|keyring| keyring.first_record(layout, members))

@@ -12,7 +12,6 @@ use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt};
 use serde::Serialize;
 
-use super::claim::has_had_sealing_key;
 use super::convert::{read, read_tuple};
 use super::encoding::Decoded;
 use super::take::Taken;
@@ -227,6 +226,9 @@ impl<M: Mode> Space<M> {
                 }
                 found.push(next);
             }
+            if found.is_empty() {
+                self.check_not_overlooked().await?;
+            }
             found.into_iter().map(read::<Q>).collect()
         })
         .await
@@ -336,7 +338,7 @@ impl<M: Mode> Space<M> {
     }
 
     /// Removes the matching tuples that are [unreadable](Error::Unreadable), and returns their
-    /// number. It keeps tuples that exceed the size limit, and invalid seals whose writer may have used
+    /// number. It keeps tuples that exceed the size limit, and invalid seals if the space has
     /// another sealing key. The call reads all matching tuples.
     ///
     /// # Errors
@@ -368,7 +370,7 @@ impl<M: Mode> Space<M> {
                     | Err(Error::BadValue { .. }) => {}
                     Ok(Decoded::Unreadable(Defect::Invalid(_)))
                         if self.encoding.is_sealed()
-                            && has_had_sealing_key(&self.entries, &found).await? =>
+                            && self.entries.count_sealing_keys().await? > 1 =>
                     {
                         self.check_member().await?
                     }
@@ -412,8 +414,16 @@ impl<M: Mode> Space<M> {
             .encode_template(&template)
             .map(|stored| self.entries.list_including_partial(stored));
         let shared = Arc::new((self.clone(), template));
-        stream::iter([listed])
-            .try_flatten()
+        let space = self.clone();
+        let unless_overlooked = async move {
+            let mut listed = Box::pin(listed?.peekable());
+            if listed.as_mut().peek().await.is_none() {
+                space.check_not_overlooked().await?;
+            }
+            Ok::<_, Error>(listed)
+        };
+        unless_overlooked
+            .try_flatten_stream()
             .try_filter_map(move |found| {
                 let shared = Arc::clone(&shared);
                 async move { shared.0.decode_listed(found, &shared.1).await }

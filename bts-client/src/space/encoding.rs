@@ -306,7 +306,7 @@ impl<M: Mode> Space<M> {
     }
 
     /// Fails if this handle is plain, and this client key has marked the space as sealed. This can
-    /// cost a round trip, so only the searches that conclude from an absence call it.
+    /// cost a round trip, so a search calls it only before it reports an absence.
     pub(super) async fn check_not_overlooked(&self) -> Result<(), Error> {
         match self.encoding {
             Encoding::Plain => self.entries.check_not_sealed().await,

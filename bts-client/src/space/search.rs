@@ -45,6 +45,7 @@ impl<M: Mode> Space<M> {
     ) -> Result<Option<FoundVersion>, Error> {
         let stored = self.encode_template(&template)?;
         let Some(found) = self.entries.find(stored, wait).await? else {
+            self.check_not_overlooked().await?;
             return Ok(None);
         };
         if self.encoding.leaves_unchanged(&found.tuple) && check_type::<Q>(&found).is_ok() {

@@ -307,7 +307,11 @@ impl<M: Mode> Attempts<'_, M> {
         let checked = failure.check();
         let (found, loan) = match outcome? {
             TakeOutcome::Declined(found, loan) => (found, loan),
-            done => return Ok(done),
+            TakeOutcome::Absent => {
+                space.check_not_overlooked().await?;
+                return Ok(TakeOutcome::Absent);
+            }
+            won => return Ok(won),
         };
         // The next take of this client may be able to use a tuple of another type.
         let loan = checked.is_ok().then_some(loan);

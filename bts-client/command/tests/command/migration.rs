@@ -136,6 +136,11 @@ fn check_guards(site: &Site) {
     site.expect("bob tasks cancel sums new", 0, "");
     let claim = r#"eve --space safe --timeout 3 claim '("pin", _, _)' -- true"#;
     site.expect(claim, 2, "the tuple is sealed");
+    // eve has never used the key, and the copy has a large seal.
+    let copy = r#"eve --space safe --raw rdp --field 2 '("pin", _, _)' >seal && seq 30000 >>seal &&
+        eve --space safe out --file seal '("copy")' && eve --space safe --timeout 3 claim '("copy", _)' -- true"#;
+    site.expect(copy, 2, "the tuple is sealed");
+    site.expect(r#"eve --space safe remove '("copy", _)'"#, 0, "");
     let alike = r#"{ head -c 8 /dev/zero; echo the quick brown fox jumps over the lazy dog; } >alike
         eve out --file alike '("alike")' &&
         eve claim '("alike", _)' -- true && eve count '("alike", _)'"#;

@@ -18,6 +18,11 @@ fn claim_commits_the_output_of_its_program() {
             "[\"square\",9]\n(\"square\", 9)\n",
         ),
         (r#"bts claim '("note")' -- true; bts count '(_)'"#, 0, "0\n"),
+        (
+            r#"bts out '("bts-sealed: only a text")'; bts claim '(_)' -- true; bts count '(_)'"#,
+            0,
+            "0\n",
+        ),
     ]);
 }
 

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use bts_core::ids::VersionId;
-use bts_core::key;
 use bts_core::message::FoundVersion;
 
-use crate::entries::{ENVELOPE_PREFIX, Entries, seal_marker_of};
+use crate::entries::Entries;
+use crate::entries::sealing::ENVELOPE_PREFIX;
 use crate::error::Error;
 use crate::large::reference::bytes_of;
 use crate::tuple::{Field, Tuple};
@@ -25,7 +24,7 @@ pub(super) fn is_known_sealed(entries: &Entries, found: &FoundVersion) -> Option
     if !may_have_old_seal(&found.tuple) {
         return Some(false);
     }
-    entries.shared.sealers.get(&marker_of(entries, found))
+    entries.shared.has_sealing_key.get(&entries.name)
 }
 
 /// Fails if a decoded version is sealed.
@@ -35,7 +34,12 @@ pub(in crate::space) async fn check_unsealed(
 ) -> Result<(), Error> {
     let is_sealed = match is_known_sealed(entries, found) {
         Some(is_sealed) => is_sealed,
-        None => has_had_sealing_key(entries, found).await?,
+        None => {
+            let has_key = entries.count_sealing_keys().await? > 0;
+            let known = &entries.shared.has_sealing_key;
+            known.set(entries.name.clone(), has_key);
+            has_key
+        }
     };
     if is_sealed {
         return Err(Error::BadValue {
@@ -46,19 +50,8 @@ pub(in crate::space) async fn check_unsealed(
     Ok(())
 }
 
-/// Returns whether the signer of a version has ever used a sealing key in this space.
-pub(in crate::space) async fn has_had_sealing_key(
-    entries: &Entries,
-    found: &FoundVersion,
-) -> Result<bool, Error> {
-    let marker = marker_of(entries, found);
-    let has_had_key = entries.get(marker.clone()).await?.signer.is_some();
-    entries.shared.sealers.set(marker, has_had_key);
-    Ok(has_had_key)
-}
-
 /// A seal of format 23 has no prefix: it is the number of a sealing key, a random nonce, and a
-/// ciphertext. Such bytes count as a seal if their signer has had a sealing key of the space.
+/// ciphertext. Such bytes count as a seal if the space has a sealing key.
 fn may_have_old_seal(tuple: &Tuple) -> bool {
     match tuple.fields().last().map(bytes_of) {
         Some([_, _, 0, 0, 0, 0, 0, 0, rest @ ..]) if rest.len() >= 40 => {
@@ -67,8 +60,4 @@ fn may_have_old_seal(tuple: &Tuple) -> bool {
         }
         _ => false,
     }
-}
-
-fn marker_of(entries: &Entries, found: &FoundVersion) -> VersionId {
-    key::id(&entries.name, &seal_marker_of(&found.signer), 0)
 }

@@ -43,7 +43,7 @@ use crate::template::Query;
 use crate::tuple::to_tuple;
 
 pub(super) use acquire::Wanted;
-pub(super) use foreign_seals::{check_unsealed, has_had_sealing_key};
+pub(super) use foreign_seals::check_unsealed;
 pub(super) use held::Held;
 pub(super) use holder::Count;
 pub use inspect::{ClaimInfo, ClaimState};

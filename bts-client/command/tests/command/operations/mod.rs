@@ -217,7 +217,7 @@ fn operations_only_the_name_the_policy_and_the_client_itself_can_seal_a_space() 
     site.expect(purge, 0, "0\n1\n");
     site.expect("alice --space pay --raw seal create --fields open bob && bob --space pay --sealed alice out '(1)'", 0, "");
     site.expect("bob --space a.sealed claims ls", 4, "is sealed");
-    for search in ["count", "wait-none"] {
+    for search in ["count", "wait-none", "rdp", "rdp --all", "inp"] {
         site.expect(&format!("bob --space pay {search} '(_)'"), 4, "is sealed");
     }
     let writes = [
