@@ -6,6 +6,7 @@ mod claims;
 pub(crate) mod dump;
 pub(crate) mod load;
 mod program;
+mod swap;
 pub(crate) mod watch;
 mod work;
 
@@ -20,8 +21,8 @@ use crate::exit::{Exit, Failure, after_writes};
 use crate::output::Output;
 use crate::tasks::terminal::progress_bar;
 
+use args::Read;
 pub(crate) use args::TupleCommand;
-use args::{Read, Swap};
 
 /// Why `bts remove` leaves tuples.
 const LEFT: &str = "they are claimed or held, or this client may not take them";
@@ -62,24 +63,8 @@ pub(crate) async fn run<M: Mode>(
         TupleCommand::Inp { read, up_to } => {
             taker.take(space, read, Wanted::UpTo(up_to.get())).await
         }
-        TupleCommand::Swap(swap) | TupleCommand::Swapp(swap) => {
-            let (space, query) = (
-                swap.writing.apply(client, space)?,
-                (&swap.template).with_author(),
-            );
-            let old = match command {
-                TupleCommand::Swap(_) => Some(space.swap(query, replacement(swap)?).await?),
-                _ => space.swapp(query, replacement(swap)?).await?,
-            };
-            // The old tuple cannot be put back, because other clients may have seen the
-            // replacement.
-            let printed = taker.lines(swap.authors, old.as_slice());
-            printed.map_err(|mut failure| {
-                old.inspect(|old| client.strand(space.name(), &old.value));
-                failure.message += "\nthe swap stays in effect";
-                failure
-            })
-        }
+        TupleCommand::Swap(options) => swap::run(&taker, space, options, true).await,
+        TupleCommand::Swapp(options) => swap::run(&taker, space, options, false).await,
         TupleCommand::Work(options) => options.run(client, space, output).await,
         TupleCommand::Claim(options) => options.run(client, space, output).await,
         TupleCommand::Claims(command) => command.run(client, space, output).await,
@@ -297,19 +282,4 @@ fn check_field(field: Option<usize>, template: &Template) -> Result<(), Failure>
         return Err(Failure::new(Exit::Usage, message));
     }
     Ok(())
-}
-
-/// Returns the function that computes the new tuple from the old tuple. Fails if a `$N` is out of
-/// range for the template.
-fn replacement(
-    swap: &Swap,
-) -> Result<impl FnMut(Authored<Tuple>) -> Tuple + Send + use<>, Failure> {
-    let checked = swap.replacement.check(swap.template.arity());
-    checked.map_err(|error| Failure::new(Exit::Usage, error))?;
-    let replacement = swap.replacement.clone();
-    Ok(move |old: Authored<Tuple>| {
-        replacement
-            .fill(&old.value)
-            .expect("the fields were checked")
-    })
 }

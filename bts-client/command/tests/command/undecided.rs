@@ -54,14 +54,16 @@ fn undecided_take_waits_or_saves_its_tuple() {
     site.threads = Some(started.expect("settings"));
     // The hasty take waits five seconds for its decision, which outlasts the patient one's timeout.
     let script = r#"printf '[timeouts]\noperation_ms = 4000\n' >> ../bob.toml; seq 20000 > large
-        bts out '("patient", 1)' '("hasty", 2)'; bts out '("large")' '("stopped")' --file large; mkdir ../gate
+        bts out '("patient", 1)' '("hasty", 2)'; bts out '("large")' '("stopped")' --file large; bts out '("swapped", 3)'; mkdir ../gate
         take() { bts take "$@" > printed 2> log & w=$!; t=$1; eventually '[ $(bts count "$t") = 0 ]'; kill $w; eventually 'grep bts-taken log'; }
         bob take '("patient", _)' > patient & patient=$!; eventually 'test -e ../gate/withheld'
         take '("hasty", _)'; hasty=$w; code grep hasty log; mv log first
         take '("large", _)' --field 1; kill $w; code wait $w; take '("stopped", _)'; code wait $hasty
+        bts swap '("swapped", _)' '("new")' 2>/dev/null & swap=$!; eventually 'bts rdp "(\"new\")"'; kill $swap; code wait $swap
         mv ../gate .; wait $patient; cat patient; code wait $w; bts count '("stopped", _)'
         cd ../state/bts/taken; stat -c %a * | uniq; cmp *.field "$OLDPWD/large"; sort *.tuples"#;
     let printed = r#"code 1
+code 130
 code 130
 code 130
 ("patient", 1)
@@ -70,6 +72,7 @@ code 130
 600
 ("hasty", 2)
 ("large", x"")
+("swapped", 3)
 "#;
     step(&site, script, printed);
 }
