@@ -28,7 +28,7 @@ const FAILED_START_PAUSE: Duration = Duration::from_millis(300);
 /// The maximum number of pipelined inputs after the first input of a request.
 const PIPELINED_INPUTS_MAX: usize = 128;
 /// A shorter call is not checked for a signal, because the check would slow it down noticeably.
-const UNWITNESSED_MAX: Duration = Duration::from_millis(1);
+pub(crate) const UNWITNESSED_MAX: Duration = Duration::from_millis(1);
 /// How long a worker waits for the cluster before it logs a warning.
 const QUIET_TIME: Duration = Duration::from_secs(3);
 

@@ -2,9 +2,10 @@
 
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bts_client::{Authored, Error, Mode, Outcome, Query, Stopper, Template, Tuple, Worked};
+use bts_command::Sentinel;
 use futures_util::future::BoxFuture;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
@@ -13,6 +14,7 @@ use crate::call::Call;
 use crate::client::Client;
 use crate::convert::{ClaimTtl, Seconds, Value, tuple};
 use crate::mutex::lock;
+use crate::pool::UNWITNESSED_MAX;
 
 /// The arguments of `Space.work`. `None` means the default.
 #[derive(FromPyObject)]
@@ -38,6 +40,39 @@ pub(crate) struct TupleWorker {
 
 #[pyclass(frozen, module = "bts._native")]
 pub(crate) struct Delivery(bts_client::Delivery);
+
+/// The subprocesses of a function. The worker handles Ctrl-C and SIGTERM, so a function goes on after
+/// them. But one of its subprocesses may have stopped early, and exited with 0.
+struct Subprocesses {
+    sentinel: Sentinel,
+    faults_at_start: Option<u64>,
+}
+
+impl Subprocesses {
+    fn new() -> Self {
+        Self {
+            sentinel: Sentinel::in_group_of_worker(),
+            faults_at_start: Python::attach(faults_of_ended_children).ok(),
+        }
+    }
+
+    /// Calls the function, and fails the attempt if its subprocesses may have been signalled.
+    fn witness<'py>(
+        &self,
+        py: Python<'py>,
+        call: impl FnOnce() -> PyResult<Bound<'py, PyAny>>,
+    ) -> PyResult<Outcome<Vec<Tuple>>> {
+        let (witness, began) = (self.sentinel.witness(), Instant::now());
+        let outcome = outcome_of(&call()?)?;
+        if began.elapsed() > UNWITNESSED_MAX
+            && Some(faults_of_ended_children(py)?) != self.faults_at_start
+            && py.detach(|| witness.saw_signal_blocking())
+        {
+            return Ok(Outcome::Failed(Sentinel::SIGNALLED.into()));
+        }
+        Ok(outcome)
+    }
+}
 
 impl TupleWorker {
     pub(crate) fn new<M: Mode>(
@@ -76,9 +111,10 @@ impl TupleWorker {
             worker = worker.until_empty();
         }
         let (stopper, names) = (worker.stopper(), client.clone());
+        let subprocesses = Subprocesses::new();
         let handle = move |found: Authored<Tuple>, delivery: &bts_client::Delivery| {
             let arguments = (names.found(found), Delivery(delivery.clone()));
-            Python::attach(|py| outcome_of(&function.bind(py).call1(arguments)?))
+            Python::attach(|py| subprocesses.witness(py, || function.bind(py).call1(arguments)))
         };
         Self {
             client: client.clone(),
@@ -132,4 +168,11 @@ fn outcome_of(returned: &Bound<'_, PyAny>) -> PyResult<Outcome<Vec<Tuple>>> {
         (_, Some(delay)) => Outcome::RetryAfter(delay, error),
         (_, None) => Outcome::Failed(error),
     })
+}
+
+/// Returns a number of page faults that grows with each child for which this process has waited.
+fn faults_of_ended_children(py: Python<'_>) -> PyResult<u64> {
+    let resource = py.import("resource")?;
+    let usage = resource.call_method1("getrusage", (resource.getattr("RUSAGE_CHILDREN")?,))?;
+    usage.getattr("ru_minflt")?.extract()
 }

@@ -1,6 +1,7 @@
 """Claims, commits and termination detection."""
 
 import asyncio
+import os
 import signal
 import threading
 
@@ -185,10 +186,28 @@ def test_sigterm_lets_the_running_tuple_finish(space, name, script):
         name,
     )
     assert worker.stdout.readline() == "began\n"
-    worker.send_signal(signal.SIGTERM)
+    os.killpg(worker.pid, signal.SIGTERM)
     space.out("go", 7)
     assert (worker.stdout.read(), worker.wait()) == ("1\n", 0)
     assert space.rdp("done", 7)
+
+
+def test_subprocess_that_is_signalled_with_its_worker_commits_nothing(space, name, script):
+    space.out("job")
+    worker = script(
+        """
+        import subprocess, sys, bts
+        def handle(job):
+            subprocess.run(["sh", "-c", "trap 'exit 0' TERM; echo began; while :; do sleep 0.1; done"], check=True)
+            return [("partial", 1)]
+        print(bts.connect().space(sys.argv[1]).work(["job"], handle, grace=600, claim_ttl=600).finished)
+        """,
+        name,
+    )
+    assert worker.stdout.readline() == "began\n"
+    os.killpg(worker.pid, signal.SIGTERM)
+    assert (worker.stdout.read(), worker.wait()) == ("0\n", 0)
+    assert space.rdp("job")
 
 
 def test_deduplicating_keys_can_be_deleted(space):

@@ -1,8 +1,8 @@
 //! Detects a signal to all processes of a worker, as Slurm and systemd send it. A program that
 //! handles such a signal may exit with 0 and a partial result.
 //!
-//! The worker keeps an idle shell in a process group of its own. If a signal has killed this shell,
-//! the programs were signalled too.
+//! The worker keeps an idle shell that gets the same signals as the programs. If a signal has killed
+//! this shell, the programs were signalled too.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
@@ -14,7 +14,10 @@ const SCRIPT: &str = "while read -r _; do echo; done";
 
 /// The idle child of a worker. It is started when it is needed, and replaced after its death.
 #[derive(Debug, Default)]
-pub struct Sentinel(Mutex<Option<Arc<Mutex<Shell>>>>);
+pub struct Sentinel {
+    shell: Mutex<Option<Arc<Mutex<Shell>>>>,
+    shares_group: bool,
+}
 
 /// The idle child that lived when a program started.
 #[derive(Debug)]
@@ -30,16 +33,28 @@ impl Sentinel {
 
     /// Creates a sentinel without a child.
     pub const fn new() -> Self {
-        Self(Mutex::new(None))
+        Self {
+            shell: Mutex::new(None),
+            shares_group: false,
+        }
+    }
+
+    /// Creates a sentinel for programs that stay in the worker's process group, where Ctrl-C
+    /// reaches them too.
+    pub fn in_group_of_worker() -> Self {
+        Self {
+            shares_group: true,
+            ..Self::new()
+        }
     }
 
     /// Call this before a program starts.
     pub fn witness(&self) -> Witness {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.shell.lock().unwrap_or_else(PoisonError::into_inner);
         // A shell that is being asked counts as alive.
         current.take_if(|shell| shell.try_lock().is_ok_and(|mut shell| shell.has_exited()));
         if current.is_none() {
-            *current = Shell::start().map(|shell| Arc::new(shell.into()));
+            *current = Shell::start(self.shares_group).map(|shell| Arc::new(shell.into()));
         }
         Witness(current.clone())
     }
@@ -52,23 +67,27 @@ impl Witness {
     ///
     /// Dropping the future has no effect.
     pub async fn saw_signal(self) -> bool {
-        let Some(shell) = self.0 else {
-            return false;
-        };
-        let ask = move || shell.lock().is_ok_and(|mut shell| shell.answers());
-        !tokio::task::spawn_blocking(ask).await.unwrap_or(false)
+        let ask = move || self.saw_signal_blocking();
+        tokio::task::spawn_blocking(ask).await.unwrap_or(true)
+    }
+
+    /// Works like [`saw_signal`](Self::saw_signal), but blocks.
+    pub fn saw_signal_blocking(self) -> bool {
+        self.0
+            .is_some_and(|shell| !shell.lock().is_ok_and(|mut shell| shell.answers()))
     }
 }
 
 impl Shell {
     /// Returns `None` on a system without a shell, which must still be able to run programs.
-    fn start() -> Option<Self> {
+    fn start(shares_group: bool) -> Option<Self> {
         let mut command = Command::new("/bin/sh");
         command.args(["-c", SCRIPT]).env_clear().current_dir("/");
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        // Like a program, the shell gets no signals from the terminal.
-        #[cfg(unix)]
-        std::os::unix::process::CommandExt::process_group(&mut command, 0);
+        if !shares_group {
+            #[cfg(unix)]
+            std::os::unix::process::CommandExt::process_group(&mut command, 0);
+        }
         command.stderr(Stdio::null()).spawn().ok().map(Self)
     }
 
