@@ -1,5 +1,5 @@
 //! Append-only logs: one permanent key for each index. Replicas accept an index only after the
-//! previous index, so a binary search finds the end.
+//! previous index, so a k-ary search finds the end.
 //!
 //! Clients that append concurrently take turns. They join the wait queue of a separate key, whose
 //! value is the length of the log. That value is only a hint.
@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bts_core::client::KeyVersion;
 use bts_core::content::{Attributes, NewTuple};
+use futures_util::future::try_join_all;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -28,6 +29,8 @@ use crate::template::Authored;
 
 /// Number of values that a reader requests concurrently.
 const READ_AHEAD: usize = 32;
+/// Number of indexes that the search for the end reads concurrently.
+const PROBES: u64 = 16;
 /// Number of indexes that a client tries in its turn after one search for the end. A client outside
 /// the wait queue may append during the search. A client that searched again after each lost index
 /// might never catch up.
@@ -35,6 +38,9 @@ const INDEXES_PER_ATTEMPT: u64 = 4;
 /// Time after which a client begins no further append in its turn. Replicas reserve a key for twice
 /// as long, by default.
 const TURN: Duration = Duration::from_millis(25);
+/// Number of values that a client outside the wait queue may append in one turn, however long they
+/// take.
+const APPENDS_PER_TURN: usize = 16;
 
 /// An append-only log, returned by [`Space::log`](crate::Space::log). Indexes start at 0 and have
 /// no gaps. No client can change or remove a value, and all readers see the same order. Operators
@@ -45,8 +51,6 @@ pub struct Log {
     keys: KeyGroup,
     /// The key whose wait queue competing clients join.
     appenders: KeyGroup,
-    /// A lower bound for the length of the log.
-    known_len: Arc<AtomicU64>,
 }
 
 impl Log {
@@ -54,7 +58,6 @@ impl Log {
         Self {
             keys: KeyGroup::new(entries, "log", name),
             appenders: KeyGroup::new(entries, "appenders", name),
-            known_len: Arc::default(),
         }
     }
 
@@ -79,7 +82,6 @@ impl Log {
         let log = Self {
             keys: self.keys.with_timeout(Timeout::Never),
             appenders: self.appenders.with_timeout(Timeout::Never),
-            known_len: Arc::clone(&self.known_len),
         };
         let appends = &self.keys.entries.shared.appends;
         let combine = |queue| log.combine(queue);
@@ -112,10 +114,11 @@ impl Log {
             };
             queue.receive();
             let (began, mut is_done) = (Instant::now(), queue.writes.is_empty());
+            let mut granted = if turn.is_some() { 1 } else { APPENDS_PER_TURN };
             while let Some(write) = queue
                 .writes
                 .front()
-                .filter(|_| !is_done || began.elapsed() < TURN)
+                .filter(|_| granted > 0 || began.elapsed() < TURN)
             {
                 let Some(result) = self.try_append(write, indexes).await.transpose() else {
                     break;
@@ -126,6 +129,7 @@ impl Log {
                     .into_iter()
                     .for_each(|write| write.answer(result.clone()));
                 queue.receive();
+                granted = granted.saturating_sub(1);
                 is_done = true;
             }
             if is_done {
@@ -134,7 +138,7 @@ impl Log {
             wait_queue.on_lost();
         }
         if let Some(turn) = turn {
-            let len = self.known_len.load(Ordering::Relaxed);
+            let len = self.known_len();
             // After a failure, the replicas pass the turn on when its reservation ends.
             let _ = wait_queue
                 .write(&turn, wait_queue.tuple(Some(len.into())).into())
@@ -158,14 +162,14 @@ impl Log {
         }
     }
 
-    /// Raises `known_len` to the probable end of the log. The previous client in the wait queue has
+    /// Raises the known length to the probable end of the log. The previous client in the wait queue has
     /// left a hint, which may be false.
     async fn find_end(&self, turn: Option<&KeyVersion>) -> Result<(), Error> {
-        let known = self.known_len.load(Ordering::Relaxed);
+        let known = self.known_len();
         let hint = turn.and_then(KeyVersion::value);
         match hint.and_then(|hint| self.appenders.decode::<u64>(hint).ok()) {
             Some(hint) if hint > known && self.has_index(hint - 1).await? => {
-                self.known_len.fetch_max(hint, Ordering::Relaxed);
+                self.raise_known_len(hint);
             }
             _ => drop(self.next_index().await?),
         }
@@ -179,7 +183,7 @@ impl Log {
         write: &Write<NewTuple, u64>,
         indexes: u64,
     ) -> Result<Option<u64>, Error> {
-        let end = self.known_len.load(Ordering::Relaxed);
+        let end = self.known_len();
         for index in end..end + indexes {
             if index > end {
                 self.appenders.on_lost();
@@ -194,7 +198,7 @@ impl Log {
                 write.discount_attempt();
             }
             let has_won = replaced?;
-            self.known_len.fetch_max(index + 1, Ordering::Relaxed);
+            self.raise_known_len(index + 1);
             if has_won {
                 return Ok(Some(index));
             }
@@ -213,20 +217,14 @@ impl Log {
     /// Dropping the future has no effect.
     pub async fn next_index(&self) -> Result<u64, Error> {
         calls::run(async {
-            let mut len = self.known_len.load(Ordering::Relaxed);
-            // An exponential search. The upper bound stays fixed once it is past the end, so
-            // concurrent appends cannot starve the search.
-            let mut step = 1;
-            while self.has_index(len + step - 1).await? {
-                (len, step) = (len + step, step * 2);
+            self.keys.entries.shared.check_process()?;
+            let (seen_in, known) = self.known();
+            let mut len = self.search_end(known).await?;
+            // A restore can shorten the log.
+            if known > 0 && seen_in != self.configuration() && !self.has_index(len - 1).await? {
+                len = self.search_end(0).await?;
             }
-            while step > 1 {
-                step /= 2;
-                if self.has_index(len + step - 1).await? {
-                    len += step;
-                }
-            }
-            self.known_len.fetch_max(len, Ordering::Relaxed);
+            self.raise_known_len(len);
             Ok(len)
         })
         .await
@@ -331,6 +329,47 @@ impl Log {
         }))
     }
 
+    /// Returns the length of the log, which is at least `len`.
+    async fn search_end(&self, mut len: u64) -> Result<u64, Error> {
+        let mut absent = None;
+        // An exponential search, and then one that divides the range. The upper bound only
+        // falls, so concurrent appends cannot starve the search.
+        for round in 0.. {
+            let probes = probes(round, len, absent);
+            if probes.is_empty() {
+                break;
+            }
+            let found = try_join_all(probes.iter().map(|index| self.has_index(*index))).await?;
+            for (index, is_present) in probes.into_iter().zip(found) {
+                if is_present {
+                    len = index + 1;
+                } else {
+                    absent = Some(index.min(absent.unwrap_or(index)));
+                }
+            }
+        }
+        Ok(len)
+    }
+
+    /// Returns the number of a configuration, and a length that the log had in it.
+    fn known(&self) -> (u64, u64) {
+        let lengths = &self.keys.entries.shared.log_lengths;
+        lengths.get(&self.keys.log_id(0)).unwrap_or_default()
+    }
+
+    fn known_len(&self) -> u64 {
+        self.known().1
+    }
+
+    fn raise_known_len(&self, len: u64) {
+        let lengths = &self.keys.entries.shared.log_lengths;
+        lengths.raise(self.keys.log_id(0), (self.configuration(), len));
+    }
+
+    fn configuration(&self) -> u64 {
+        self.keys.entries.shared.cluster().configuration().number()
+    }
+
     async fn has_index(&self, index: u64) -> Result<bool, Error> {
         match self.keys.entries.get(self.keys.log_id(index)).await {
             Err(Error::Dropped { .. }) => Ok(true),
@@ -339,6 +378,43 @@ impl Log {
     }
 }
 
+/// Returns the indexes that a round of the search for the end reads, in ascending order. All indexes
+/// below `len` are written, and `absent` was not. Most searches end within two rounds.
+fn probes(round: u32, len: u64, absent: Option<u64>) -> Vec<u64> {
+    match absent {
+        None if round < 2 => vec![len],
+        None => {
+            let shifts = (0..PROBES).map(|probe| (probe + u64::from(round - 2) * PROBES).min(62));
+            shifts.map(|shift| len + (1 << shift) - 1).collect()
+        }
+        Some(absent) => {
+            let step = absent.saturating_sub(len).div_ceil(PROBES).max(1);
+            let indexes = (1..=PROBES).map(|probe| len + probe * step - 1);
+            indexes.take_while(|index| *index < absent).collect()
+        }
+    }
+}
+
 fn without_authors<T: 'static>(values: ResultStream<(u64, Authored<T>)>) -> ResultStream<(u64, T)> {
     ResultStream::new(values.map_ok(|(index, authored)| (index, authored.value)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_finds_the_end_in_few_rounds() {
+        for (end, rounds_max) in [(0, 1), (1, 2), (2, 3), (130, 5), (30_000, 7), (1 << 40, 16)] {
+            let (mut len, mut absent, mut rounds) = (0, None, 0);
+            while let probes @ [_, ..] = &probes(rounds, len, absent)[..] {
+                let written = probes.partition_point(|index| *index < end);
+                len = probes[..written].last().map_or(len, |index| index + 1);
+                absent = probes.get(written).copied().or(absent);
+                rounds += 1;
+            }
+            assert_eq!(len, end);
+            assert!(rounds <= rounds_max, "{rounds} rounds for {end}");
+        }
+    }
 }

@@ -23,9 +23,10 @@ use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use bts_core::template::{Origin, Pattern, Template};
 use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use tokio::sync::SetOnce;
+use tokio::sync::{OwnedSemaphorePermit, SetOnce};
 
 use crate::access::{Access, WriteOptions};
+use crate::client::transfers::UNATTACHED_MAX;
 use crate::entries::lease::Lease;
 use crate::entries::{Entries, placeholder};
 use crate::error::{Error, Unusable};
@@ -62,6 +63,8 @@ pub(crate) struct Upload {
     /// The bytes and the TTL of the lease, in case the upload has to be repeated.
     source: Arc<Source>,
     lease_ttl: Option<Duration>,
+    /// The permits of all uploads for the same tuple.
+    permits: Option<Arc<OwnedSemaphorePermit>>,
 }
 
 /// The lease of an upload in progress, and the anchor that replaces the lease when this value is
@@ -199,6 +202,7 @@ async fn try_upload_all(
     lease_ttl: Option<Duration>,
     sources: &[Arc<Source>],
 ) -> Result<Vec<Upload>, Error> {
+    let permits = &Arc::new(admit(space, sources.len()).await?);
     let full = &SetOnce::new();
     let upload = |index: usize| async move {
         let source = &sources[index];
@@ -212,7 +216,8 @@ async fn try_upload_all(
         }
         let refused = async { Error::clone(full.wait().await) };
         match try_upload(space, lease_ttl, source, first.is_none(), refused).await {
-            Ok(upload) => {
+            Ok(mut upload) => {
+                upload.permits = Some(Arc::clone(permits));
                 first.iter_mut().for_each(|was_sent| **was_sent = true);
                 Ok(Some((index, upload)))
             }
@@ -234,6 +239,21 @@ async fn try_upload_all(
     }
     let uploads: BTreeMap<_, _> = ended.into_iter().flatten().collect();
     Ok(uploads.into_values().collect())
+}
+
+/// Waits until the client may begin this many uploads. A tuple gets all its permits at once, so that
+/// two tuples cannot deadlock.
+async fn admit(space: &Entries, uploads: usize) -> Result<OwnedSemaphorePermit, Error> {
+    let shared = &space.shared;
+    shared.check_process()?;
+    let unattached = Arc::clone(&shared.transfers.unattached);
+    tokio::select! {
+        biased;
+        permits = unattached.acquire_many_owned(uploads.min(UNATTACHED_MAX) as u32) => {
+            permits.or(Err(Error::Closed))
+        }
+        error = shared.time_out(space.timeout, &shared.transfers.uploading) => Err(error),
+    }
 }
 
 /// Returns whether an upload of this client is waiting for free capacity.
@@ -276,6 +296,7 @@ async fn try_upload(
         stored,
         source: Arc::clone(source),
         lease_ttl,
+        permits: None,
     })
 }
 
@@ -475,7 +496,8 @@ impl Upload {
             // A checkpoint or a change has invalidated the signatures. The replicas that have the
             // file only need to sign again.
             let repeated = try_upload(space, self.lease_ttl, &self.source, true, pending());
-            let repeated = Box::pin(repeated).await?;
+            let mut repeated = Box::pin(repeated).await?;
+            repeated.permits = self.permits;
             self.anchor.discard_in_background();
             self = repeated;
         }

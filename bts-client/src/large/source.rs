@@ -3,6 +3,7 @@
 use std::fmt::Debug;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
@@ -30,6 +31,17 @@ pub(crate) enum Bytes {
     Open(Mutex<File>, PathBuf),
     /// Like `Path`, but the name is opened within this directory.
     Within(Arc<dyn Directory>, PathBuf),
+    /// The concatenation of parts, each shorter than a block.
+    Joined(Vec<Part>),
+}
+
+/// A part of [`Bytes::Joined`].
+#[derive(Debug)]
+pub(crate) struct Part {
+    pub(crate) bytes: Bytes,
+    /// For error messages.
+    pub(crate) name: PathBuf,
+    pub(crate) range: Range<usize>,
 }
 
 /// A directory with a custom way to open its files.
@@ -76,8 +88,27 @@ impl Bytes {
                 .open(name)
                 .and_then(|file| read(&file))
                 .map_err(Error::file("read", name)),
+            Self::Joined(parts) => join(parts, offset as usize..offset as usize + BLOCK_BYTES),
         }
     }
+}
+
+/// Returns this range of the concatenation of `parts`.
+fn join(parts: &[Part], wanted: Range<usize>) -> Result<Vec<u8>, Error> {
+    let first = parts.partition_point(|part| part.range.end <= wanted.start);
+    let mut joined = Vec::new();
+    for Part { bytes, name, range } in &parts[first..] {
+        if range.start >= wanted.end {
+            break;
+        }
+        let bytes = bytes.block(0)?;
+        if bytes.len() != range.len() {
+            return Err(Error::file("read", name)("its size has changed"));
+        }
+        let end = range.end.min(wanted.end) - range.start;
+        joined.extend(&bytes[wanted.start.saturating_sub(range.start)..end]);
+    }
+    Ok(joined)
 }
 
 impl Source {

@@ -238,6 +238,7 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
         let blocks = lock(&uploader).blocks_at_quorum();
         if blocks > reached {
             reached = blocks;
+            entries.shared.transfers.uploading.note_served();
             calls::note_progress();
             show_progress(entries, reached, root.length);
         }
@@ -252,6 +253,7 @@ async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Store
         check_timeout(entries, answers.into_iter())?;
     };
     calls::note_progress();
+    entries.shared.transfers.uploading.note_served();
     show_progress(entries, u64::MAX, root.length);
     Ok(Some(Stored {
         certificate,

@@ -29,6 +29,16 @@ impl<K: Eq + Hash, V: Copy> SharedLru<K, V> {
         lock(&self.0).put(key, value);
     }
 
+    /// Stores a value unless the key has a greater one.
+    pub(crate) fn raise(&self, key: K, value: V)
+    where
+        V: Ord,
+    {
+        let mut all = lock(&self.0);
+        let known = all.get_or_insert_mut(key, || value);
+        *known = value.max(*known);
+    }
+
     /// Stores a value unless the key already has a value. Returns the key's current value.
     pub(crate) fn get_or_set(&self, key: K, value: V) -> V {
         *lock(&self.0).get_or_insert(key, || value)

@@ -47,6 +47,18 @@ async fn writes_of_one_key_cost_no_more_at_once_than_in_a_row() -> Tested {
 }
 
 #[tokio::test]
+async fn new_handle_of_a_log_does_not_search_its_end_again() -> Tested {
+    let (_cluster, client, space) = alone().await?;
+    let value = "v".repeat(4000);
+    try_join_all((0..20).map(async |_| space.log("l").append(&value).await)).await?;
+    let before = client.received_bytes();
+    assert_eq!(space.log("l").next_index().await?, 20);
+    let received = client.received_bytes() - before;
+    assert!(received < 4000, "{received} bytes");
+    Ok(())
+}
+
+#[tokio::test]
 async fn count_r46a_does_not_transfer_the_tuples() -> Tested {
     let (_cluster, client, space) = alone().await?;
     try_join_all((0..50u64).map(|number| space.out((number, vec![7u8; 30_000])))).await?;

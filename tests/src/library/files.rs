@@ -21,6 +21,9 @@ use super::workers::serve_until_collected;
 pub(super) const WITH_FILES: &str = "with-files";
 /// The name of the file that all tasks bring.
 const MODEL: &str = "model";
+/// The directory that all tasks bring, with enough small files for a pack. Each task returns a copy.
+const LIBRARY: &str = "library";
+const MODULES: [&str; 4] = ["a", "bb", "ccc", "dddd"];
 const JOB: &str = "scans";
 
 /// Runs the worker until the collection has ended. A task returns its own file, followed by the
@@ -47,6 +50,8 @@ async fn run(lab: Arc<Lab>, name: String, attempt: Attempt) -> Outcome<String> {
     sleep(lab.up_to(4)).await;
     attempt.log("done\n");
     write(&directory.join(format!("{name}.out")), &output);
+    let brought = |module: &str| read(&format!("{LIBRARY}/{module}"));
+    write_modules(&directory.join(format!("{name}.lib")), brought);
     lab.ledger().note_progress();
     Outcome::Done(name)
 }
@@ -60,7 +65,7 @@ pub(super) async fn submit(lab: Arc<Lab>) {
         let lab = &program.lab;
         let directory = lab.scratch().join("submitter");
         fs::create_dir(&directory).expect("a temporary directory");
-        let model = write_file(lab, &directory.join(MODEL));
+        let model = write_shared(lab, &directory);
         let queue = queue_in(&program, &directory);
         let run = |number| run_one(lab, &queue, &directory, &model, format!("scan-{number}"));
         for ended in join_all((0..lab.plan.with_files).map(run)).await {
@@ -80,6 +85,7 @@ pub(super) async fn submit(lab: Arc<Lab>) {
 fn queue_in(program: &Program, directory: &Path) -> Queue {
     let files = Files::default().within(directory).sending(MODEL);
     let files = files.sending("{}").returning("{}.out");
+    let files = files.sending(LIBRARY).returning("{}.lib");
     let queue = program.space.without_timeout().tasks(WITH_FILES);
     queue
         .keep_results(Duration::from_secs(3600))
@@ -92,7 +98,7 @@ fn queue_in(program: &Program, directory: &Path) -> Queue {
 async fn run_job(lab: Arc<Lab>) {
     let directory = lab.scratch().join("submitter");
     fs::create_dir(&directory).expect("a temporary directory");
-    let model = write_file(&lab, &directory.join(MODEL));
+    let model = write_shared(&lab, &directory);
     let mut expected = BTreeMap::new();
     for name in (0..2 * lab.plan.with_files).map(|number| format!("scan-{number}")) {
         let own = write_file(&lab, &directory.join(&name));
@@ -133,6 +139,7 @@ async fn check_job(
     let _: Vec<_> = collected.try_collect().await?;
     let is_saved = |(name, bytes): (&String, &Vec<u8>)| {
         fs::read(directory.join(format!("{name}.out"))).is_ok_and(|saved| saved == *bytes)
+            && has_modules(directory, name)
     };
     if !expected.iter().all(is_saved) {
         return Ok(Some("a job saves the files of its results"));
@@ -160,7 +167,7 @@ async fn run_one(
     sleep(lab.up_to(20)).await;
     task.wait().await?;
     let returned = fs::read(directory.join(format!("{name}.out")));
-    if returned.ok() != Some([&own, model].concat()) {
+    if returned.ok() != Some([&own, model].concat()) || !has_modules(directory, &name) {
         lab.ledger()
             .violate(format!("a result comes with its files: {name}"));
     }
@@ -181,6 +188,26 @@ async fn run_one(
 
 fn first_line(name: &str) -> String {
     format!("working on {name}\n")
+}
+
+/// Creates the files that all tasks bring, and returns the bytes of the model.
+fn write_shared(lab: &Lab, directory: &Path) -> Vec<u8> {
+    write_modules(&directory.join(LIBRARY), |module| module.into());
+    write_file(lab, &directory.join(MODEL))
+}
+
+fn write_modules(directory: &Path, bytes_of: impl Fn(&str) -> Vec<u8>) {
+    fs::create_dir_all(directory).expect("a temporary directory");
+    for module in MODULES {
+        write(&directory.join(module), &bytes_of(module));
+    }
+}
+
+fn has_modules(directory: &Path, name: &str) -> bool {
+    let read = |module| fs::read(directory.join(format!("{name}.lib/{module}")));
+    MODULES
+        .iter()
+        .all(|module| read(module).is_ok_and(|saved| saved == module.as_bytes()))
 }
 
 /// Creates a file of up to three blocks, and returns its bytes.

@@ -73,6 +73,24 @@ fn shell_files_are_shared_returned_and_compared() {
     );
 }
 
+/// The files straddle the blocks of their packs. Each stored file has one anchor.
+#[test]
+fn shell_small_files_travel_in_packs() {
+    let site = Site::with_processes(1, "", "");
+    let script = r#"anchors() { bts --space 'default#files' --raw count '(_, _, _, _)'; }
+        mkdir src a b; for i in $(seq 40); do seq $i 1000 > src/$i; echo a$i > a/$i; echo b$i > b/$i; done
+        : > src/empty; mkdir src/none; chmod +x src/7; touch -d @1000 src/8
+        files='--file src --file {} --return {}.out'; run='mkdir $0.out; cp -a src $0 $0.out; [ -z "$FAIL" ]'
+        same() { diff -r src $1/src; diff -r $2 $1/$2; }
+        printf 'a\nb\n' | push q $files; anchors; work q -- sh -c "$run" {} > out 2> log; anchors
+        bts tasks wait q $(cat ids) --return {}.out; same a.out a; same b.out b; test -x a.out/src/7; stat -c %Y b.out/src/8
+        bts tasks debug q $(head -1 ids) 2> log; same bts-task-* a
+        rm -r a.out; echo a | push c --id c --attesters alice $files; work c -- sh -c "$run" {} > out 2> log
+        bts tasks wait c c --return {}.out 2> log; same a.out a
+        echo b | FAIL=1 code bts tasks map f --attempts 1 --results r $files -- sh -c "$run" {} 2> log; same r/failed/b/files/b.out b"#;
+    step(&site, script, "4\n6\n1000\ncode 1\n");
+}
+
 #[test]
 fn shell_corrected_script_repeats_only_failures() {
     let site = Site::start();

@@ -17,7 +17,7 @@ use crate::large::reference::Reference;
 use crate::large::source::{Bytes, FileKey};
 use crate::large::transfer::DownloadError;
 use crate::runtime::host;
-use crate::tasks::local::files::Scanned;
+use crate::tasks::local::scan::Scanned;
 use crate::tasks::record::bundle::{FileList, Inventory, hash_of_list, lines_of_list, parse_list};
 use crate::tasks::record::{Fingerprint, Form};
 use crate::tasks::store::Queue;

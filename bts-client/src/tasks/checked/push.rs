@@ -11,7 +11,7 @@ use super::record::{Checked, FIELDS, Roster, Round};
 use crate::access::{Access, millis};
 use crate::error::Error;
 use crate::large;
-use crate::tasks::local::files::Scanned;
+use crate::tasks::local::scan::Scanned;
 use crate::tasks::ordinary::unique::{Candidate, Pushed, push_once};
 use crate::tasks::record::bundle::Bundle;
 use crate::tasks::record::tuple::INPUT_BYTES_MAX;

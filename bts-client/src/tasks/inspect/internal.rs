@@ -68,7 +68,9 @@ pub(crate) fn files_of(task: &Tuple) -> Vec<crate::large::reference::Reference> 
     let open = |field: &Field| Bundle::open(Form::Files, field.clone()).ok()?.manifest;
     let mut files = Vec::new();
     for manifest in fields.iter().filter_map(open) {
-        files.extend(manifest.files.values().map(|file| manifest.reference(file)));
+        let stored = manifest.files.values();
+        let stored = stored.filter(|file| file.begins_stored_file());
+        files.extend(stored.map(|file| manifest.reference(file)));
     }
     files
 }

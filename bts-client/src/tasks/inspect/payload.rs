@@ -1,7 +1,10 @@
 //! Reads the input or the output of a task without saving anything, for programs that show a task.
 
+use std::future::ready;
+use std::ops::Range;
+
 use bts_core::ids::PublicKey;
-use futures_util::stream;
+use futures_util::{TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 
 use super::found::Found;
@@ -11,6 +14,7 @@ use crate::large::reference::Reference;
 use crate::large::transfer::{DownloadError, Reader};
 use crate::runtime::stream::ResultStream;
 use crate::tasks::record::bundle::Bundle;
+use crate::tasks::record::manifest_entry::Extent;
 use crate::tasks::record::{Form, TaskState, batch};
 use crate::tasks::store::Queue;
 use crate::tuple::Field;
@@ -36,6 +40,7 @@ pub struct StoredFile {
     /// The size in bytes.
     pub bytes: u64,
     sha256: [u8; 32],
+    extent: Option<Extent>,
     reference: Reference,
     entries: Entries,
 }
@@ -51,11 +56,16 @@ impl StoredFile {
     pub fn read(&self) -> Result<ResultStream<Vec<u8>>, Error> {
         let reader = Reader::start(&self.entries, self.reference)?;
         let (author, expected) = (self.reference.author, self.sha256);
-        let next = move |(mut reader, mut hash): (Reader, Sha256)| async move {
+        let next = move |(mut reader, mut hash, wanted): (Reader, Sha256, Range<usize>)| async move {
             match reader.next().await {
-                Ok(Some(block)) => {
+                Ok(Some(mut block)) => {
+                    let length = block.len();
+                    block.truncate(wanted.end);
+                    block.drain(..wanted.start.min(block.len()));
                     hash.update(&block);
-                    Ok(Some((block, (reader, hash))))
+                    let rest =
+                        wanted.start.saturating_sub(length)..wanted.end.saturating_sub(length);
+                    Ok(Some((block, (reader, hash, rest))))
                 }
                 Ok(None) if hash.finalize()[..] == expected => Ok(None),
                 Ok(None) => Err(unreadable(author, "the file does not match its hash")),
@@ -63,7 +73,9 @@ impl StoredFile {
                 Err(DownloadError::Failed(error)) => Err(error),
             }
         };
-        let blocks = stream::try_unfold((reader, Sha256::new()), next);
+        let wanted = self.extent.map_or(0..usize::MAX, Extent::range);
+        let blocks = stream::try_unfold((reader, Sha256::new(), wanted), next);
+        let blocks = blocks.try_filter(|block| ready(!block.is_empty()));
         Ok(ResultStream::new(blocks))
     }
 }
@@ -108,7 +120,8 @@ fn describe(queue: &Queue, Bundle { value, manifest }: Bundle, form: Form) -> Pa
         let regular = manifest.files.iter().filter(|file| !file.1.is_directory());
         files.extend(regular.map(|(name, file)| StoredFile {
             name: name.as_str().into(),
-            bytes: file.root.length,
+            bytes: file.length(),
+            extent: file.extent,
             sha256: file.sha256,
             reference: manifest.reference(file),
             entries: queue.entries().clone(),

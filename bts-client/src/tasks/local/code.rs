@@ -61,10 +61,10 @@ impl HashedFile {
         let since = Instant::now();
         let stamp = stamp_of(&self.path)?;
         let mut latest = lock(&self.latest);
-        if let Some((_, hash)) = latest.filter(|(seen, _)| seen.is_current(stamp, since)) {
+        if let Some((_, hash)) = latest.filter(|(seen, _)| seen.is_current(&stamp, since)) {
             return Some(hash);
         }
-        let seen = CachedStat::new(stamp, Instant::now(), latest.map(|(seen, _)| seen));
+        let seen = CachedStat::new(stamp, Instant::now(), latest.as_ref().map(|(seen, _)| seen));
         let hash = hash_of_file(&self.path).ok()?;
         *latest = Some((seen, hash));
         Some(hash)

@@ -18,7 +18,8 @@ use walkdir::WalkDir;
 
 use crate::error::Error;
 use crate::large::source::Directory;
-use crate::tasks::record::bundle::{EMPTY_DIRECTORY, FILES_MAX, Manifest, ManifestEntry};
+use crate::tasks::record::bundle::{FILES_MAX, Manifest};
+use crate::tasks::record::manifest_entry::{EMPTY_DIRECTORY, ManifestEntry};
 use crate::tasks::record::names::{FileName, FilePattern, Need, Return};
 
 /// A capability-style handle of a directory in which another client chooses the names. Prevents

@@ -3,18 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
-
-use sha2::{Digest, Sha256};
 
 use super::disk::{Searched, check_count, hash_of_file, metadata_of, select};
 use super::outputs::{Content, EqualFileOwner, OutputTree, Overwrite, Saver};
-use super::stamp::{CachedStat, Stamp};
+use super::shared_scans::SharedScans;
 use crate::error::Error;
-use crate::large::source::{Bytes, FileKey, Source};
 use crate::runtime::host;
-use crate::runtime::mutex::lock;
-use crate::tasks::record::bundle::{EMPTY_DIRECTORY, FILES_MAX, ManifestEntry};
 use crate::tasks::record::names::{FileName, FilePattern, Need, Return};
 use crate::tasks::record::{Form, TextTemplate};
 use crate::tuple::Field;
@@ -22,8 +16,6 @@ use crate::value::untyped;
 
 /// The subdirectory of the results directory that holds the failed tasks.
 pub(crate) const FAILED: &str = "failed";
-/// A handle caches the hashes of at most this many files.
-const SCANS_MAX: usize = 4 * FILES_MAX;
 
 /// The input and output files of each task in a queue. See
 /// [`Tasks::with_files`](crate::tasks::Tasks::with_files).
@@ -53,8 +45,8 @@ pub struct Files {
     pub(crate) saving: Saving,
     overwrite: Overwrite,
     results: Option<PathBuf>,
-    /// Cached scans of the files without a placeholder, which all tasks share.
-    shared: Arc<Mutex<BTreeMap<PathBuf, Cached>>>,
+    /// The files without a placeholder, which all tasks share.
+    pub(crate) shared: SharedScans,
 }
 
 /// Which files of a result a reader saves.
@@ -79,18 +71,8 @@ pub(crate) struct ResultDirectory {
     pub(crate) description: Vec<(&'static str, Vec<u8>)>,
 }
 
-/// The latest scan of a file.
-type Cached = Arc<tokio::sync::Mutex<Option<(CachedStat, Scanned)>>>;
-
 /// The files to upload, each with whether all tasks share the file.
 pub(crate) type Listing = BTreeMap<FileName, (Metadata, bool)>;
-
-/// A file that is hashed and ready for upload.
-#[derive(Clone, Debug)]
-pub(crate) struct Scanned {
-    pub(crate) packed: ManifestEntry,
-    pub(crate) source: Arc<Source>,
-}
 
 impl Files {
     /// Sends this file or directory with each task. If the name has no placeholder, the file is
@@ -381,42 +363,6 @@ impl Files {
         Ok(listing)
     }
 
-    /// Returns the cached scan of a shared input file, or runs `scan` if the cache is stale or
-    /// empty. Concurrent callers share one scan.
-    pub(crate) async fn shared_scan(
-        &self,
-        path: &Path,
-        stamp: Stamp,
-        scan: impl Future<Output = Result<Scanned, Error>>,
-    ) -> Result<Scanned, Error> {
-        // The simulation controls this clock.
-        let now = || tokio::time::Instant::now().into_std();
-        let since = now();
-        let mut latest = self.cached_scan(path).lock_owned().await;
-        if let Some((sighting, scanned)) = &*latest
-            && sighting.is_current(stamp, since)
-        {
-            return Ok(scanned.clone());
-        }
-        let sighting = CachedStat::new(stamp, now(), latest.as_ref().map(|latest| latest.0));
-        let fresh = scan.await?;
-        let scanned = match latest.take() {
-            // Keep the earlier source, which knows whether these bytes are already uploaded.
-            Some((_, earlier)) if earlier.packed.sha256 == fresh.packed.sha256 => earlier,
-            _ => fresh,
-        };
-        *latest = Some((sighting, scanned.clone()));
-        Ok(scanned)
-    }
-
-    fn cached_scan(&self, path: &Path) -> Cached {
-        let mut shared = lock(&self.shared);
-        if shared.len() > SCANS_MAX {
-            shared.clear();
-        }
-        Arc::clone(shared.entry(path.into()).or_default())
-    }
-
     fn add_to_listing(
         &self,
         listing: &mut Listing,
@@ -482,52 +428,5 @@ fn text_of(input: &Field) -> Result<String, String> {
         Field::Text(text) => Ok(text.clone()),
         Field::Int(number) => Ok(number.to_string()),
         _ => Err("only UTF-8 text or an integer can replace {}".into()),
-    }
-}
-
-impl Scanned {
-    pub(crate) fn empty_directory() -> Self {
-        let mut empty = Self::of(Bytes::Memory(Vec::new()), None).expect("memory can be read");
-        empty.packed.sha256 = EMPTY_DIRECTORY;
-        empty
-    }
-
-    /// Hashes a file. With a key, the replicas receive only ciphertext. Blocks.
-    pub(crate) fn of(bytes: Bytes, key: Option<FileKey>) -> Result<Self, Error> {
-        let mut hash = Sha256::new();
-        let source = Source::scan(bytes, key, |block| hash.update(block))?;
-        let packed = ManifestEntry {
-            sha256: hash.finalize().into(),
-            root: source.root(),
-            key,
-            is_executable: false,
-            modified_ns: None,
-            is_shared: false,
-        };
-        Ok(Self { packed, source })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// On a file system with coarse times, quick writes of one length leave the same stamp.
-    #[tokio::test(start_paused = true)]
-    async fn shared_file_is_scanned_again_until_its_stamp_has_settled() -> std::io::Result<()> {
-        let stamp = Stamp::of(&tempfile::tempfile()?.metadata()?);
-        let files = Files::default();
-        let source_of = async |text: &str| {
-            let scan = async { Scanned::of(Bytes::Memory(text.into()), None) };
-            let scanned = files.shared_scan(Path::new("model"), stamp, scan).await;
-            scanned.expect("memory can be read").source
-        };
-        let first = source_of("one").await;
-        let second = source_of("two").await;
-        assert_ne!(first.root(), second.root());
-        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-        assert!(Arc::ptr_eq(&second, &source_of("two").await));
-        assert!(Arc::ptr_eq(&second, &source_of("never read").await));
-        Ok(())
     }
 }

@@ -15,4 +15,6 @@ pub(crate) mod files;
 mod output_index;
 pub(crate) mod outputs;
 pub(crate) mod overlaps;
+pub(crate) mod scan;
+pub(crate) mod shared_scans;
 pub(crate) mod stamp;

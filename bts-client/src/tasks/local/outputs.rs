@@ -11,6 +11,7 @@ use std::collections::btree_map::Entry;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bts_link::hex;
 use bts_link::os::durable::{self, Visibility, directory_of};
@@ -21,7 +22,8 @@ use super::output_index::{Digest, OutputIndex};
 use crate::error::Error;
 use crate::error::failed::{Failed, FailureReason};
 use crate::runtime::scratch::{ScratchDirectory, remove_abandoned};
-use crate::tasks::record::bundle::{EMPTY_DIRECTORY, FILES_MAX, ManifestEntry};
+use crate::tasks::record::bundle::FILES_MAX;
+use crate::tasks::record::manifest_entry::{EMPTY_DIRECTORY, ManifestEntry};
 use crate::tasks::record::names::FileName;
 
 /// The hidden staging directory next to the outputs, and the name prefix of its subdirectories.
@@ -124,16 +126,18 @@ pub(crate) struct Staged {
     /// The staging path of each file, and what the file denies.
     private: Vec<(PathBuf, Denied)>,
     /// Keyed by the parent directory of the outputs.
-    scratches: BTreeMap<PathBuf, ScratchDirectory>,
+    scratches: BTreeMap<PathBuf, (ScratchDirectory, Arc<Confined>)>,
 }
 
-/// A missing file that the caller must download into a [`Staged`] output.
-#[derive(Debug)]
+/// A file of a bundle that the caller must download.
+#[derive(Clone, Debug)]
 pub(crate) struct MissingFile {
     pub(crate) name: FileName,
     pub(crate) packed: ManifestEntry,
-    /// A scratch directory, and the name of the file within it.
-    pub(crate) place: (PathBuf, PathBuf),
+    /// A directory, and the name that the file gets within it.
+    pub(crate) place: (Arc<Confined>, PathBuf),
+    /// For error messages.
+    pub(crate) path: PathBuf,
 }
 
 /// Decides whether `new` overwrites `present`. `saved` has the digests for their path from the
@@ -290,14 +294,14 @@ impl Staged {
         present: &Tree,
         lacking: &mut Vec<MissingFile>,
     ) -> io::Result<()> {
-        let scratch = match self.scratches.entry(directory_of(&output.path).into()) {
+        let (scratch, directory) = match self.scratches.entry(directory_of(&output.path).into()) {
             Entry::Occupied(known) => known.into_mut(),
             Entry::Vacant(vacant) => {
                 let scratch = create_scratch(vacant.key())?;
-                vacant.insert(scratch)
+                let opened = Arc::new(Confined::open(scratch.path())?);
+                vacant.insert((scratch, opened))
             }
         };
-        let directory = Confined::open(scratch.path())?;
         let root = PathBuf::from(self.outputs.len().to_string());
         for (within, content) in output.files {
             let place = join(&root, &within);
@@ -321,9 +325,10 @@ impl Staged {
                     file.sync_all()?;
                 }
                 Content::Stored(name, packed) => lacking.push(MissingFile {
+                    path: name.as_path().into(),
                     name,
                     packed,
-                    place: (scratch.path().into(), place),
+                    place: (Arc::clone(directory), place),
                 }),
             }
         }

@@ -22,10 +22,10 @@ pub(crate) struct Stamp {
     identity: (u64, u64),
 }
 
-/// The stamp that a file had just before this process read it.
+/// The stamp that a file had just before this process read it, or the stamps of several files.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct CachedStat {
-    stamp: Stamp,
+pub(super) struct CachedStat<S = Stamp> {
+    stamp: S,
     /// When this process first saw the stamp. The stamp's own times come from another clock.
     first_at: Instant,
     read_at: Instant,
@@ -52,9 +52,9 @@ impl Stamp {
     }
 }
 
-impl CachedStat {
+impl<S: PartialEq> CachedStat<S> {
     /// Call this before reading the file. `earlier` belongs to the previous reading.
-    pub(super) fn new(stamp: Stamp, now: Instant, earlier: Option<Self>) -> Self {
+    pub(super) fn new(stamp: S, now: Instant, earlier: Option<&Self>) -> Self {
         let earlier = earlier.filter(|earlier| earlier.stamp == stamp);
         let first_at = earlier.map_or(now, |earlier| earlier.first_at);
         Self {
@@ -66,10 +66,10 @@ impl CachedStat {
 
     /// Returns whether the cached read includes all changes before `since`, given the file's
     /// current stamp.
-    pub(super) fn is_current(&self, stamp: Stamp, since: Instant) -> bool {
+    pub(super) fn is_current(&self, stamp: &S, since: Instant) -> bool {
         // After this time, every change of the file changes the stamp.
         let is_settled = self.read_at - self.first_at > TIME_RESOLUTION;
-        self.stamp == stamp && (is_settled || self.read_at > since)
+        self.stamp == *stamp && (is_settled || self.read_at > since)
     }
 }
 
@@ -95,8 +95,8 @@ mod tests {
         for stamp in [0, 10, 30 * 86_400, -3600].map(stamp_of_age) {
             let mut latest = None;
             for (seconds, is_settled) in [(0, false), (1, false), (3, true)] {
-                let sighting = CachedStat::new(stamp, began + seconds * SECOND, latest);
-                assert_eq!(sighting.is_current(stamp, began + 9 * SECOND), is_settled);
+                let sighting = CachedStat::new(stamp, began + seconds * SECOND, latest.as_ref());
+                assert_eq!(sighting.is_current(&stamp, began + 9 * SECOND), is_settled);
                 latest = Some(sighting);
             }
         }
@@ -107,10 +107,10 @@ mod tests {
         let began = Instant::now();
         let [old, new] = [30 * 86_400, 0].map(stamp_of_age);
         let first = CachedStat::new(old, began + SECOND, None);
-        assert!(first.is_current(old, began));
-        assert!(!first.is_current(new, began));
-        let second = CachedStat::new(new, began + 5 * SECOND, Some(first));
-        assert!(second.is_current(new, began + 4 * SECOND));
-        assert!(!second.is_current(new, began + 6 * SECOND));
+        assert!(first.is_current(&old, began));
+        assert!(!first.is_current(&new, began));
+        let second = CachedStat::new(new, began + 5 * SECOND, Some(&first));
+        assert!(second.is_current(&new, began + 4 * SECOND));
+        assert!(!second.is_current(&new, began + 6 * SECOND));
     }
 }

@@ -12,7 +12,8 @@ use crate::large::reference::referenced_bytes;
 use crate::tasks::api::settings::Tasks;
 use crate::tasks::checked::{self, Tally};
 use crate::tasks::inspect::found::{Ended, Found, Intervention, Target, failure, or_failed};
-use crate::tasks::local::files::{Files, Scanned};
+use crate::tasks::local::files::Files;
+use crate::tasks::local::scan::Scanned;
 use crate::tasks::ordinary;
 use crate::tasks::ordinary::parts::{Part, QuotaReservation};
 use crate::tasks::ordinary::unique::Pushed;
@@ -72,8 +73,8 @@ pub(super) async fn push(
             holdings
         }
         (Some(heartbeat), None) => {
-            let own = files.iter().filter(|file| !file.packed.is_shared);
-            let bytes = own.map(|file| file.packed.root.charged_bytes()).sum();
+            let own = files.iter().filter_map(|file| file.packed.own_root());
+            let bytes = own.map(|root| root.charged_bytes()).sum();
             heartbeat.parts.reserve_quota(queue, bytes).await?
         }
         (None, _) => QuotaReservation::default(),

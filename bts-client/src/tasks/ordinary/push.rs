@@ -8,7 +8,7 @@ use super::unique::{Candidate, Pushed, push_once};
 use crate::access::now_ms;
 use crate::error::{Error, Unusable};
 use crate::large;
-use crate::tasks::local::files::Scanned;
+use crate::tasks::local::scan::Scanned;
 use crate::tasks::record::bundle::changed_files;
 use crate::tasks::record::tuple::{
     DEPENDENCIES_BYTES_MAX, FIELDS, INPUT_BYTES_MAX, PROPOSAL, Storage, with_proposed_access,

@@ -4,25 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::codec;
-use bts_core::file::Root;
 use bts_core::ids::PublicKey;
 use bts_link::{from_hex, hex};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::batch;
 use super::fingerprint::Fingerprint;
+use super::manifest_entry::{ManifestEntry, Pack};
 use super::names::{FileName, FilePattern, Return};
 use super::task::Form;
 use crate::large::reference::{Reference, bytes_of};
-use crate::large::source::FileKey;
 use crate::tuple::Field;
 
 /// Maximum number of input files of a task, and of returned files.
 pub(crate) const FILES_MAX: usize = 1000;
-/// A sentinel hash that no contents have. An empty directory is transferred as a file with this
-/// hash, so that receipts cover empty directories too.
-pub(crate) const EMPTY_DIRECTORY: [u8; 32] = [0; 32];
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Bundle {
@@ -52,22 +49,6 @@ pub(crate) struct Inventory {
     pub(crate) returns: Vec<FilePattern>,
 }
 
-/// The manifest entry for one file of a bundle.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct ManifestEntry {
-    /// The hash of the contents, which the receiver must verify.
-    pub(crate) sha256: [u8; 32],
-    pub(crate) root: Root,
-    /// Encrypts a file that an attester returns for a checked task.
-    pub(crate) key: Option<FileKey>,
-    pub(crate) is_executable: bool,
-    /// The modification time, in Unix nanoseconds. `None` for the files of a checked task.
-    pub(crate) modified_ns: Option<u64>,
-    /// Whether other tasks use the same input file, so that a worker should cache it. In an output,
-    /// whether only its owner could read the file.
-    pub(crate) is_shared: bool,
-}
-
 impl Bundle {
     /// Parses the input or the output of a task of this form. The error says why parsing failed.
     pub(crate) fn open(form: Form, field: Field) -> Result<Self, String> {
@@ -78,10 +59,15 @@ impl Bundle {
             });
         }
         let parse = || {
-            let [value, manifest] = <[_; 2]>::try_from(batch::unpack(&field)?).ok()?;
-            let manifest: Manifest = codec::decode_payload(bytes_of(&manifest.ok()?)).ok()?;
-            manifest.is_well_formed().then_some(Self {
-                value: value.ok()?,
+            let mut items = batch::unpack(&field)?.into_iter();
+            let value = items.next()?.ok()?;
+            let mut manifest: Manifest = decode(items.next()?)?;
+            let packs: Vec<Pack> = items.next().map_or(Some(Vec::new()), decode)?;
+            for pack in packs {
+                pack.add_to(&mut manifest.files)?;
+            }
+            (items.next().is_none() && manifest.is_well_formed()).then_some(Self {
+                value,
                 manifest: Some(manifest),
             })
         };
@@ -110,26 +96,22 @@ impl Bundle {
     }
 }
 
-impl ManifestEntry {
-    pub(crate) fn is_directory(&self) -> bool {
-        self.sha256 == EMPTY_DIRECTORY
-    }
-
-    /// Returns the values that a resumed job compares, which exclude the modification time.
-    pub(crate) fn version(&self) -> ([u8; 32], bool) {
-        (self.sha256, self.is_executable)
-    }
-}
-
 impl Manifest {
     /// Returns the field that stores a bundle.
     pub(crate) fn with_value(&self, value: Field) -> Field {
-        batch::pack([Ok(value), Ok(Field::Bytes(codec::encode(self)))])
+        let mut unpacked = self.clone();
+        unpacked.files.retain(|_, file| file.extent.is_none());
+        let mut items = vec![value, Field::Bytes(codec::encode(&unpacked))];
+        let packs = Pack::all_of(&self.files);
+        if !packs.is_empty() {
+            items.push(Field::Bytes(codec::encode(&packs)));
+        }
+        batch::pack(items.into_iter().map(Ok))
     }
 
     /// Returns the total size of the files.
     pub(crate) fn bytes(&self) -> u64 {
-        let lengths = self.files.values().map(|file| file.root.length);
+        let lengths = self.files.values().map(ManifestEntry::length);
         lengths.fold(0, u64::saturating_add)
     }
 
@@ -146,6 +128,10 @@ impl Manifest {
             key: file.key,
         }
     }
+}
+
+fn decode<T: DeserializeOwned>(item: batch::Item) -> Option<T> {
+    codec::decode_payload(bytes_of(&item.ok()?)).ok()
 }
 
 /// Returns the lines that `sha256sum` prints for these files, without its escapes.
@@ -192,6 +178,42 @@ pub(crate) fn changed_files(then: Option<&Manifest>, now: Option<&Manifest>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::golden;
+    use crate::large::source::FileKey;
+    use crate::tasks::record::manifest_entry::{Extent, PACK_BYTES_MAX};
+
+    fn frozen(name: &str) -> Manifest {
+        let field = Field::Bytes(golden::bytes(name));
+        let bundle = Bundle::open(Form::Files, field.clone()).expect("a stored form");
+        let manifest = bundle.manifest.expect("a manifest");
+        assert_eq!(manifest.with_value(bundle.value), field);
+        manifest
+    }
+
+    #[test]
+    fn frozen_bundles_are_kept() {
+        assert_eq!(frozen("task.bundle").bytes(), 5);
+        let packed = frozen("task.packed-bundle").files;
+        let ranges = packed.values().map(|file| file.extent.map(Extent::range));
+        assert_eq!(Vec::from_iter(ranges), [None, Some(0..2), Some(2..5)]);
+    }
+
+    #[test]
+    fn pack_must_consist_of_its_files() {
+        let opens = |change: fn(&mut ManifestEntry)| {
+            let mut manifest = frozen("task.packed-bundle");
+            manifest.files.values_mut().skip(1).for_each(change);
+            Bundle::open(Form::Files, manifest.with_value(7.into())).is_ok()
+        };
+        assert!(opens(|_| {}));
+        assert!(!opens(|file| file.root.length = 4));
+        assert!(!opens(|file| file.root.length = 6));
+        assert!(!opens(|file| {
+            file.root.length = PACK_BYTES_MAX + 1;
+            let length = file.root.length as u32;
+            file.extent = Some(Extent { offset: 0, length });
+        }));
+    }
 
     #[test]
     fn bundle_with_a_forbidden_name_is_malformed() {

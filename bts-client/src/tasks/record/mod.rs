@@ -15,6 +15,7 @@ mod fingerprint;
 #[cfg(test)]
 mod frozen;
 pub(crate) mod log;
+pub(crate) mod manifest_entry;
 pub(crate) mod names;
 pub(crate) mod parts;
 mod placeholders;

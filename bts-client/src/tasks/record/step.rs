@@ -298,6 +298,7 @@ impl Task {
             place,
             dependencies_left: self.history.dependencies_left,
             cut: self.history.cut,
+            accepts_packs: self.history.accepts_packs,
             notice: match self.history.notice {
                 Notice::Unneeded => Notice::Unneeded,
                 Notice::Owed | Notice::Given => Notice::Owed,

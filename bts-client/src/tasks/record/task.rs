@@ -234,6 +234,10 @@ pub(crate) struct History {
     /// Whether the author of this version only copied the claim or the result of another client.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) is_passed_on: bool,
+    /// Whether the submitter can read returned files from [packs](super::manifest_entry). This is no term,
+    /// because a worker that knows no packs must be able to ignore it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) accepts_packs: bool,
 }
 
 /// A failed attempt.

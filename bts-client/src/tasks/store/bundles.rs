@@ -1,7 +1,6 @@
 //! Bundles and uploads the files of a new task.
 
 use std::collections::BTreeMap;
-use std::fs::Metadata;
 use std::sync::Arc;
 
 use bts_core::codec::encoded_len;
@@ -16,7 +15,8 @@ use crate::large::{self, Upload, transfer};
 use crate::space::SIZE_LIMIT;
 use crate::tasks::local::code::Code;
 use crate::tasks::local::disk::read_attributes;
-use crate::tasks::local::files::{Files, Listing, Scanned, bytes_of};
+use crate::tasks::local::files::{Files, Listing, bytes_of};
+use crate::tasks::local::scan::{self, Group, Scanned, sources_of};
 use crate::tasks::local::stamp::Stamp;
 use crate::tasks::record::bundle::{Bundle, Manifest};
 use crate::tasks::record::names::{FileName, Return};
@@ -137,8 +137,7 @@ impl Queue {
         access: &Access,
     ) -> Result<Vec<Upload>, Error> {
         let entries = self.entries();
-        let mut sources: Vec<_> = files.iter().map(|file| Arc::clone(&file.source)).collect();
-        sources.retain(|source| source.root().length > 0);
+        let mut sources: Vec<_> = sources_of(files).cloned().collect();
         let file_count = sources.len();
         for (field, bytes_max) in fields {
             if encoded_len(field) > bytes_max || is_reference(field) {
@@ -209,35 +208,41 @@ impl Queue {
         is_checked: bool,
     ) -> Result<BTreeMap<FileName, Scanned>, Error> {
         let mut files = BTreeMap::new();
-        for (name, (metadata, is_shared)) in listing {
-            let mut file = self.scan(&name, &metadata, is_shared).await?;
-            if !is_checked {
-                read_attributes(&mut file.packed, &metadata);
+        for is_shared in [true, false] {
+            let of_kind = listing.iter().filter(|(_, file)| file.1 == is_shared);
+            let of_kind = of_kind.map(|(name, (metadata, _))| (name.clone(), metadata.clone()));
+            for group in scan::group(of_kind, true) {
+                let group = Arc::new(group);
+                let scanned = self.scan(&group, is_shared).await?;
+                for ((name, metadata), mut file) in group.iter().zip(scanned) {
+                    file.packed.is_shared = is_shared;
+                    if !is_checked {
+                        read_attributes(&mut file.packed, metadata);
+                    }
+                    files.insert(name.clone(), file);
+                }
             }
-            files.insert(name, file);
         }
         Ok(files)
     }
 
-    async fn scan(
-        &self,
-        name: &FileName,
-        metadata: &Metadata,
-        is_shared: bool,
-    ) -> Result<Scanned, Error> {
-        if metadata.is_dir() {
-            return Ok(Scanned::empty_directory());
+    async fn scan(&self, group: &Arc<Group>, is_shared: bool) -> Result<Vec<Scanned>, Error> {
+        let own = Arc::clone(group);
+        let scanning = self.on_disk(move |files| {
+            scan::scan(
+                &own,
+                |name| Bytes::Path(files.path_of(name.as_path())),
+                None,
+            )
+        });
+        if !is_shared {
+            return scanning.await;
         }
-        let path = self.files.directory.join(name.as_path());
-        let bytes = Bytes::Path(path.clone());
-        let scan = self.on_disk(|_| Scanned::of(bytes, None));
-        let mut scanned = if is_shared {
-            let stamp = Stamp::of(metadata);
-            self.files.shared_scan(&path, stamp, scan).await?
-        } else {
-            scan.await?
-        };
-        scanned.packed.is_shared = is_shared;
-        Ok(scanned)
+        let files = &self.files;
+        let paths = group.iter().map(|(name, _)| files.path_of(name.as_path()));
+        let stamps = group.iter().map(|(_, metadata)| Stamp::of(metadata));
+        (files.shared)
+            .get_or_scan(paths.collect(), stamps.collect(), scanning)
+            .await
     }
 }

@@ -14,6 +14,7 @@ pub(crate) mod acknowledgements;
 pub(crate) mod binding;
 pub(crate) mod bundles;
 pub(crate) mod charges;
+pub(crate) mod fetch;
 pub(crate) mod job_list;
 pub(crate) mod latch;
 pub(crate) mod polling;

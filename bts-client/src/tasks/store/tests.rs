@@ -10,11 +10,15 @@ use futures_util::TryStreamExt;
 use super::latch::{Awaited, Dependencies};
 use super::{Queue, Signed, Stored};
 use crate::access::Access;
+use crate::large;
+use crate::large::source::{Bytes, Source};
 use crate::tasks::Outcome;
-use crate::tasks::record::bundle::Manifest;
+use crate::tasks::record::bundle::{Bundle, Manifest};
 use crate::tasks::record::log::Page;
 use crate::tasks::record::parts::Layout;
+use crate::tasks::record::tuple::Storage;
 use crate::tasks::record::{Form, Status, Task, Terms};
+use crate::tasks::{Attempt, Files};
 use crate::tuple::{Field, Tuple};
 use crate::{Client, Config, Space};
 
@@ -231,4 +235,65 @@ fn frozen_acknowledgements_are_read() {
 
     let (kind, results): (String, Vec<Listed>) = crate::golden::decode("task.read");
     assert_eq!((kind.as_str(), results[0].place()), (READ, 3));
+}
+
+#[tokio::test]
+async fn uploads_wait_while_too_many_have_no_tuple() -> Tested {
+    let cluster = Cluster::start(1, &["alice", "eve"])?;
+    let (alice, _) = start(&cluster).await?;
+    let unattached = &alice.entries.shared.transfers.unattached;
+    let free = unattached.available_permits();
+    let source = Source::scan(Bytes::Memory(vec![1]), None, |_| {})?;
+    let uploads = large::upload(&alice.entries, vec![source; 2], None).await?;
+    let _others = unattached.try_acquire_many(free as u32 - 2)?;
+    let write = || ("large".repeat(20_000),);
+    let hasty = alice.with_timeout(std::time::Duration::from_millis(100));
+    assert!(hasty.out(write()).await.is_err());
+    assert_eq!(unattached.available_permits(), 0);
+    drop(uploads);
+    alice.out(write()).await?;
+    Ok(())
+}
+
+/// Such a submitter could not read a pack.
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_packs_nothing_for_a_submitter_of_an_earlier_release() -> Tested {
+    let cluster = Cluster::start(1, &["alice", "eve"])?;
+    let (alice, eve) = start(&cluster).await?;
+    let files = Files::default().returning("*").results("unused");
+    let eve = eve.with_files(files);
+    let mut entries = Vec::new();
+    for accepts_packs in [false, true] {
+        let mut task = eve.new_task(false.into(), Terms::default());
+        eve.pack(&mut task, false).await?;
+        let mut stored = submit(&eve, task).await?;
+        assert!(stored.task.history.accepts_packs);
+        stored.task.history.accepts_packs = accepts_packs;
+        let content = stored.task.content(Storage {
+            access: &stored.access,
+            submitter: eve.me(),
+            size: 0,
+            now: 0,
+        });
+        (eve.entries()
+            .compare_and_swap(&stored.version, stored.hash, Some(content)))
+        .await?;
+        entries.push((stored.version, accepts_packs));
+    }
+    let worker = alice.tasks::<Field, ()>("q").worker().files_from_anybody();
+    let create = |_, attempt: Attempt| {
+        let directory = attempt.directory().expect("a task with files");
+        ["a", "b", "c", "d"]
+            .iter()
+            .try_for_each(|name| std::fs::write(directory.join(name), name))
+    };
+    worker.until_empty().run_blocking(create).await?;
+    for (entry, accepts_packs) in entries {
+        let finished = eve.current(&entry).await?.ok_or("it is kept")?;
+        let output = Bundle::open(Form::Files, finished.task.output)?;
+        let files = output.manifest.ok_or("a manifest")?.files;
+        let packed = files.values().filter(|file| file.extent.is_some());
+        assert_eq!(packed.count(), if accepts_packs { 4 } else { 0 });
+    }
+    Ok(())
 }

@@ -28,7 +28,7 @@ use super::queue::{Queue, Stored};
 use crate::access::{Access, now_ms};
 use crate::tasks::record::log::Page;
 use crate::tasks::record::tuple::{InvalidEntry, Storage, json};
-use crate::tasks::record::{History, Notice, Task, TaskState, Terms};
+use crate::tasks::record::{Form, History, Notice, Task, TaskState, Terms};
 use crate::tuple::Field;
 
 /// The hash of everything that the submitter specified in one push. Covers large values too,
@@ -126,6 +126,7 @@ impl Queue {
         content_of: fn(&Task, Storage<'_>) -> NewTuple,
     ) -> Draft {
         task.terms.access = hash_of_access(&access);
+        task.history.accepts_packs = task.terms.form == Form::Files;
         let push_hash = self.hash_of_task(&task);
         let key = self.signing_key();
         let submitter = self.me();
@@ -303,12 +304,13 @@ fn outcome_of(finished: &Task) -> Signed<'static> {
 }
 
 /// Covers the status, the output with the hashes of its files, and the history, except for the
-/// fields that change while the dependants are notified.
+/// fields that change while the dependants are notified, or that older readers do not know.
 fn hash_of_outcome(finished: &Task) -> [u8; 32] {
     let history = History {
         notice: Notice::Unneeded,
         signature: String::new(),
         is_passed_on: false,
+        accepts_packs: false,
         ..finished.history.clone()
     };
     hash(&(json(&(&finished.status, history)), &finished.output))

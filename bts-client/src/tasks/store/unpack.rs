@@ -1,31 +1,27 @@
 //! Downloads the files of a result into its [outputs](crate::tasks::local::outputs).
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use bts_core::ids::VersionId;
-use sha2::{Digest, Sha256};
 
 use super::bundles::Direction;
+use super::fetch::{Receiver, all_files};
 use super::queue::Queue;
 use crate::error::failed::{Failed, FailureReason};
 use crate::error::{Error, Unusable};
 use crate::large::reference::bytes_of;
-use crate::large::transfer::{self, DownloadError};
-use crate::tasks::local::disk::{Confined, Denied, write_attributes};
+use crate::tasks::local::disk::{Confined, Denied};
 use crate::tasks::local::files::{Files, ResultDirectory, Saving};
-use crate::tasks::local::outputs::{Content, MissingFile, OutputTree, SaveError};
+use crate::tasks::local::outputs::{Content, OutputTree, SaveError};
 use crate::tasks::record::Form;
-use crate::tasks::record::bundle::{Bundle, Manifest, ManifestEntry};
+use crate::tasks::record::bundle::{Bundle, Manifest};
+use crate::tasks::record::manifest_entry::ManifestEntry;
 use crate::tasks::record::names::{FileName, Need, Return};
 use crate::text::json::field_value;
 use crate::tuple::Field;
 use crate::value::untyped;
-
-/// A file of a bundle.
-type BundleFile<'a> = (&'a FileName, &'a Manifest, &'a ManifestEntry);
 
 /// The outputs that a reader saves.
 #[derive(Debug, Default)]
@@ -76,7 +72,7 @@ impl Queue {
         let check = move |files: &Files| {
             let denied = |(name, sent): (&FileName, &ManifestEntry)| {
                 let local = files.path_of(name.as_path()).metadata();
-                if local.is_ok_and(|local| sent.is_directory() || local.len() == sent.root.length) {
+                if local.is_ok_and(|local| sent.is_directory() || local.len() == sent.length()) {
                     Denied::at(&files.directory, name.as_path())
                 } else {
                     Denied::ALL
@@ -183,16 +179,11 @@ impl Queue {
     ) -> Result<(), Unusable> {
         self.check_size(manifest.bytes(), Direction::Download)
             .await?;
-        for (name, packed) in &manifest.files {
-            let path = directory.join(name.as_path());
-            self.fetch_into(
-                (name, manifest, packed),
-                directory.to_owned(),
-                name.as_path().to_owned(),
-                &path,
-            )
-            .await?;
-        }
+        let root = directory.to_owned();
+        let open = move |_: &Files| Confined::open(&root).map_err(Error::file("write", &root));
+        let opened = Arc::new(self.on_disk(open).await?);
+        let files = all_files(manifest, &opened, directory);
+        self.fetch_all(manifest, files, Receiver::User).await?;
         let root = directory.to_owned();
         let names: Vec<_> = manifest.files.keys().cloned().collect();
         let sync = move |_: &Files| {
@@ -201,26 +192,6 @@ impl Queue {
             synced.map_err(Error::file("write", &root))
         };
         Ok(self.on_disk(sync).await?)
-    }
-
-    /// Downloads a file of a bundle into the empty local file `to`. `path` is for error messages.
-    pub(crate) async fn fetch(
-        &self,
-        (name, manifest, file): BundleFile<'_>,
-        to: File,
-        path: &Path,
-    ) -> Result<File, Unusable> {
-        let reference = manifest.reference(file);
-        let why =
-            match transfer::save(self.entries(), reference, to, path, Some(Sha256::new())).await {
-                Ok((local, Some(hash))) if hash.clone().finalize()[..] == file.sha256 => {
-                    return Ok(local);
-                }
-                Ok(_) => format!("the file {name} does not match its hash"),
-                Err(DownloadError::Absent) => format!("the replicas do not have the file {name}"),
-                Err(DownloadError::Failed(error)) => return Err(Unusable::Failed(error)),
-            };
-        Err(Unusable::Defect(why))
     }
 
     fn named_output(
@@ -250,55 +221,17 @@ impl Queue {
             Ok(staged) => staged,
             Err(unsaved) => return Ok(Err(unsaved.into())),
         };
-        let lengths = lacking.iter().map(|file| file.packed.root.length);
+        let lengths = lacking.iter().map(|file| file.packed.length());
         let bytes = lengths.fold(0, u64::saturating_add);
         if let Err(unusable) = self.check_size(bytes, Direction::Download).await {
             let why = unusable.into_defect()?;
             return Ok(Err(Failed::new(FailureReason::NotSaved, why)));
         }
-        for MissingFile {
-            name,
-            packed,
-            place: (directory, within),
-        } in lacking
-        {
-            let manifest = manifest.expect("it has named the file");
-            self.fetch_into(
-                (&name, manifest, &packed),
-                directory,
-                within,
-                name.as_path(),
-            )
-            .await?;
+        if let Some(manifest) = manifest {
+            self.fetch_all(manifest, lacking, Receiver::User).await?;
         }
         let committed = self.on_disk(|_| Ok(staged.commit())).await?;
         Ok(committed.map_err(Failed::from))
-    }
-
-    /// Downloads a file of a bundle to `name` within `directory`. `path` is for error messages.
-    async fn fetch_into(
-        &self,
-        item: BundleFile<'_>,
-        directory: PathBuf,
-        name: PathBuf,
-        path: &Path,
-    ) -> Result<(), Unusable> {
-        let packed = *item.2;
-        let client = &self.entries().shared;
-        let create = move || {
-            let directory = Confined::open(&directory)?;
-            if packed.is_directory() {
-                return directory.create_directory(&name).map(|()| None);
-            }
-            directory.create_file(&name).map(Some)
-        };
-        let failed = Error::file("write", path);
-        let Some(file) = client.blocking(create).await?.map_err(&failed)? else {
-            return Ok(());
-        };
-        let file = self.fetch(item, file, path).await?;
-        let finish = move || write_attributes(&file, &packed).and_then(|()| file.sync_all());
-        Ok(client.blocking(finish).await?.map_err(&failed)?)
     }
 }
 

@@ -25,7 +25,7 @@ use crate::large;
 use crate::runtime::host;
 use crate::runtime::mutex::lock;
 use crate::tasks::local::code::Code;
-use crate::tasks::local::files::Scanned;
+use crate::tasks::local::scan::Scanned;
 use crate::tasks::record::bundle::Inventory;
 use crate::tasks::record::tuple::{Position, group_field};
 use crate::tasks::record::{Fingerprint, Form, Group, Limits, Task, hash_of};

@@ -5,33 +5,26 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Read, Seek};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 
 use bts_link::os::private;
-use futures_util::{StreamExt, TryStreamExt, stream};
-use lru::LruCache;
-use tokio::sync::OnceCell;
 
 use crate::error::{Error, Unusable};
-use crate::large::FILES_AT_ONCE;
-use crate::large::reference::Reference;
 use crate::large::source::{Bytes, Directory};
 use crate::runtime::host;
 use crate::runtime::mutex::lock;
-use crate::tasks::local::disk::{Confined, Denied, read_attributes, write_attributes};
-use crate::tasks::local::files::{Scanned, total_length};
-use crate::tasks::record::bundle::{FILES_MAX, Manifest, ManifestEntry};
+use crate::tasks::local::disk::{Confined, Denied, read_attributes};
+use crate::tasks::local::files::total_length;
+use crate::tasks::local::scan::{self, Scanned};
+use crate::tasks::record::bundle::{FILES_MAX, Manifest};
 use crate::tasks::record::names::FileName;
 use crate::tasks::store::Queue;
 use crate::tasks::store::bundles::Direction;
+use crate::tasks::store::fetch::{FileCache, Receiver, all_files};
 
-/// The capacity of the cache of shared files: this many files, and `CACHED_LIMITS_MAX` times the
-/// worker's size limit, or times the size of the latest task's files if that is larger.
-const CACHED_FILES_MAX: usize = 256;
-const CACHED_LIMITS_MAX: u64 = 4;
 /// A failed task keeps at most this many bytes of its output files.
 const PARTIAL_OUTPUT_BYTES_MAX: u64 = 16 << 20;
 /// A watchdog script that deletes `$ROOT` when its standard input closes, however the worker ends.
@@ -39,15 +32,11 @@ const PARTIAL_OUTPUT_BYTES_MAX: u64 = 16 << 20;
 const GUARD: &str = r#"trap '' HUP INT QUIT TERM; read -r _
     for pause in 0 1 5; do sleep $pause; [ -O "$ROOT" -a ! -L "$ROOT" ] || exit; chmod -R u+rwx "$ROOT"; rm -rf "$ROOT"; done"#;
 
-/// An LRU cache of shared files on this machine, keyed by reference and hash. The copies are
-/// anonymous temporary files.
-type FileCache = LruCache<(Reference, [u8; 32]), Arc<OnceCell<Arc<Mutex<File>>>>>;
-
 /// The state that the working directories of one worker share.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Workspaces {
     directories: TaskDirectories,
-    cached: Mutex<FileCache>,
+    cache: FileCache,
 }
 
 /// Creates the directories of attempts. The directories are deleted even if the process is killed.
@@ -73,7 +62,7 @@ struct Root {
 #[derive(Debug)]
 pub(super) struct Workspace {
     pub(super) directory: TaskDirectory,
-    opened: Confined,
+    opened: Arc<Confined>,
     pub(super) manifest: Manifest,
 }
 
@@ -97,15 +86,6 @@ impl PartialOutput {
     }
 }
 
-impl Default for Workspaces {
-    fn default() -> Self {
-        Self {
-            directories: TaskDirectories::default(),
-            cached: Mutex::new(LruCache::unbounded()),
-        }
-    }
-}
-
 impl Workspaces {
     /// Returns a fresh directory with these files. Fails with [`Error::File`] if they cannot be
     /// fetched or written.
@@ -126,78 +106,13 @@ impl Workspaces {
         let created = queue.entries().shared.blocking(create).await?;
         let workspace =
             created.map_err(Error::file("create a directory in", &std::env::temp_dir()))?;
-        let names: Vec<_> = workspace.manifest.files.keys().cloned().collect();
-        let add = |name| self.add(queue, &workspace, name);
-        stream::iter(names)
-            .map(Ok)
-            .try_for_each_concurrent(FILES_AT_ONCE, add)
-            .await?;
-        Ok(workspace)
-    }
-
-    async fn add(
-        &self,
-        queue: &Queue,
-        workspace: &Arc<Workspace>,
-        name: FileName,
-    ) -> Result<(), Error> {
-        let client = &queue.entries().shared;
         let manifest = &workspace.manifest;
-        let packed = manifest.files[&name];
-        let path = workspace.directory.path.join(name.as_path());
-        let failed = Error::file("write", &path);
-        let fetch = async |local| {
-            let fetching = queue.fetch((&name, manifest, &packed), local, &path);
-            let fetched = fetching.await;
-            fetched.map_err(|unusable| unusable.into_error(Error::file("fetch", name.as_path())))
-        };
-        if packed.is_directory() {
-            let (workspace, name) = (Arc::clone(workspace), name.clone());
-            let create = move || workspace.opened.create_directory(name.as_path());
-            return client.blocking(create).await?.map_err(failed);
-        }
-        let mut cached = None;
-        if packed.is_shared {
-            let cell = self.cell(manifest, &packed, queue.space.size_limit());
-            let fill = || async {
-                let local = tempfile::tempfile().map_err(&failed)?;
-                Ok::<_, Error>(Arc::new(Mutex::new(fetch(local).await?)))
-            };
-            cached = Some(Arc::clone(cell.get_or_try_init(fill).await?));
-        }
-        let creating = (Arc::clone(workspace), name.clone());
-        let create = move || creating.0.create_file(&creating.1, cached.as_deref());
-        let mut local = client.blocking(create).await?.map_err(&failed)?;
-        if !packed.is_shared {
-            local = fetch(local).await?;
-        }
-        let finish = move || write_attributes(&local, &packed);
-        client.blocking(finish).await?.map_err(&failed)
-    }
-
-    /// Returns the cell for a shared file, and evicts the least recently used cells that no longer
-    /// fit.
-    fn cell(
-        &self,
-        manifest: &Manifest,
-        file: &ManifestEntry,
-        size_limit: u64,
-    ) -> Arc<OnceCell<Arc<Mutex<File>>>> {
-        let key = (manifest.reference(file), file.sha256);
-        let mut cached = lock(&self.cached);
-        let cell = Arc::clone(cached.get_or_insert(key, Arc::default));
-        let bytes = |all: &FileCache| {
-            all.iter()
-                .map(|((reference, _), _)| reference.root.length)
-                .fold(0, u64::saturating_add)
-        };
-        let limit = size_limit.max(manifest.bytes());
-        while cached.len() > CACHED_FILES_MAX
-            || bytes(&cached) > limit.saturating_mul(CACHED_LIMITS_MAX)
-        {
-            cached.pop_lru();
-        }
-        cell
+        let files = all_files(manifest, &workspace.opened, workspace.directory.path());
+        let fetching = queue.fetch_all(manifest, files, Receiver::Worker(&self.cache));
+        fetching.await.map_err(|unusable| {
+            unusable.into_error(Error::file("fetch", Path::new("the files of the task")))
+        })?;
+        Ok(workspace)
     }
 }
 
@@ -211,12 +126,13 @@ impl Workspace {
             .collect()
     }
 
-    /// Hashes the files that the task returns. The files of a checked task get encryption keys.
-    /// [`Unusable::Defect`] says why the attempt failed.
+    /// Hashes the files that the task returns. [`Unusable::Defect`] says why the attempt
+    /// failed.
     pub(super) async fn collect(
         self: Arc<Self>,
         queue: &Queue,
         is_checked: bool,
+        may_pack: bool,
     ) -> Result<BTreeMap<FileName, Scanned>, Unusable> {
         let client = &queue.entries().shared;
         let workspace = Arc::clone(&self);
@@ -224,21 +140,17 @@ impl Workspace {
         let files = client.blocking(select).await?.map_err(Unusable::Defect)?;
         let bytes = total_length(files.values());
         queue.check_size(bytes, Direction::Upload).await?;
-        let scan = move |(name, metadata): (FileName, fs::Metadata)| {
-            if metadata.is_dir() {
-                return Ok((name, Scanned::empty_directory()));
+        let scan = move || {
+            let bytes_of =
+                |name: &FileName| Bytes::Within(Arc::<Self>::clone(&self), name.as_path().into());
+            let mut scanned = scan_all(files, bytes_of, is_checked, may_pack)?;
+            for (name, file) in &mut scanned {
+                let denied = Denied::at(self.directory.path(), name.as_path());
+                file.packed.is_shared = denied == Denied::ALL;
             }
-            let source = Bytes::Within(Arc::<Self>::clone(&self), name.as_path().into());
-            let mut scanned = Scanned::of(source, is_checked.then(host::random))?;
-            scanned.packed.is_shared =
-                Denied::at(self.directory.path(), name.as_path()) == Denied::ALL;
-            if !is_checked {
-                read_attributes(&mut scanned.packed, &metadata);
-            }
-            Ok((name, scanned))
+            Ok::<_, Error>(scanned)
         };
-        let scanned = client.blocking(move || files.into_iter().map(scan).collect());
-        let scanned: Result<_, Error> = scanned.await?;
+        let scanned = client.blocking(scan).await?;
         scanned.map_err(|error| Unusable::Defect(error.to_string()))
     }
 }
@@ -310,7 +222,7 @@ impl Workspace {
         is_checked: bool,
     ) -> io::Result<Self> {
         let directory = directories.create()?;
-        let opened = Confined::open(&directory.path)?;
+        let opened = Arc::new(Confined::open(&directory.path)?);
         // The program of a checked task must see nothing but the inputs in its receipt.
         if !is_checked {
             opened.create_parents(&manifest);
@@ -322,20 +234,13 @@ impl Workspace {
         })
     }
 
-    /// Creates a file of the manifest: as a copy of `cached`, or else empty.
-    fn create_file(&self, name: &FileName, cached: Option<&Mutex<File>>) -> io::Result<File> {
-        let mut file = self.opened.create_file(name.as_path())?;
-        if let Some(cached) = cached {
-            let mut cached = lock(cached);
-            cached.rewind()?;
-            io::copy(&mut *cached, &mut file)?;
-        }
-        Ok(file)
-    }
-
     /// Returns the output files that a failed attempt has created, up to the limits. Copies the
     /// files, because a stopped program may still be writing them.
-    pub(super) fn partial_output(&self, size_limit: u64) -> PartialOutput {
+    pub(super) fn partial_output(
+        &self,
+        size_limit: u64,
+        may_pack: bool,
+    ) -> Result<PartialOutput, Error> {
         let patterns = self.manifest.returns.iter().map(|wanted| &wanted.pattern);
         let selected = patterns.flat_map(|pattern| self.opened.select(&self.manifest, pattern));
         let names = selected.flatten();
@@ -346,31 +251,53 @@ impl Workspace {
             bytes_left = bytes_left.checked_sub(metadata.len())?;
             let mut bytes = Vec::new();
             file.take(metadata.len()).read_to_end(&mut bytes).ok()?;
-            let mut scanned = Scanned::of(Bytes::Memory(bytes), None).ok()?;
-            read_attributes(&mut scanned.packed, &metadata);
-            Some(scanned)
+            (bytes.len() as u64 == metadata.len()).then_some((metadata, bytes))
         };
-        let mut partial_output = PartialOutput::default();
+        let (mut files, mut copies, mut omitted) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
         for name in names.collect::<BTreeSet<_>>() {
-            let has_room = partial_output.files.len() < FILES_MAX;
-            if has_room && let Some(file) = copy(&name) {
-                partial_output.files.insert(name, file);
+            if files.len() < FILES_MAX
+                && let Some((metadata, bytes)) = copy(&name)
+            {
+                files.insert(name.clone(), metadata);
+                copies.insert(name, bytes);
             } else if !self
                 .opened
                 .open_regular(&name)
                 .is_ok_and(|(_, metadata)| metadata.is_dir())
             {
-                partial_output.omitted.push(name);
+                omitted.push(name);
             }
         }
-        partial_output
+        let bytes_of = |name: &FileName| Bytes::Memory(copies.remove(name).unwrap_or_default());
+        let files = scan_all(files, bytes_of, false, may_pack)?;
+        Ok(PartialOutput { files, omitted })
     }
+}
+
+/// Hashes returned files. Those of a checked task get encryption keys instead of attributes. Blocks.
+fn scan_all(
+    files: BTreeMap<FileName, fs::Metadata>,
+    mut bytes_of: impl FnMut(&FileName) -> Bytes,
+    is_checked: bool,
+    may_pack: bool,
+) -> Result<BTreeMap<FileName, Scanned>, Error> {
+    let mut all = BTreeMap::new();
+    for group in scan::group(files, may_pack) {
+        let scanned = scan::scan(&group, &mut bytes_of, is_checked.then(host::random))?;
+        for ((name, metadata), mut file) in group.into_iter().zip(scanned) {
+            if !is_checked {
+                read_attributes(&mut file.packed, &metadata);
+            }
+            all.insert(name, file);
+        }
+    }
+    Ok(all)
 }
 
 /// An upload keeps the workspace, and thus its directory, alive.
 impl Directory for Workspace {
     fn open(&self, name: &Path) -> io::Result<File> {
-        Directory::open(&self.opened, name)
+        Directory::open(&*self.opened, name)
     }
 }
 

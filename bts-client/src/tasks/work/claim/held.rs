@@ -18,7 +18,7 @@ use crate::error::{Error, ErrorKind, Unusable};
 use crate::large::{self, Attached, Upload, transfer};
 use crate::runtime::clock::uptime;
 use crate::runtime::mutex::lock;
-use crate::tasks::local::files::Scanned;
+use crate::tasks::local::scan::sources_of;
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
     Activity, Event, Failure, FailureKind, FailureReason, Group, Parent, Renewal, Step, Success,
@@ -203,8 +203,9 @@ impl Held {
         let mut files = BTreeMap::new();
         if let Some(workspace) = workspace {
             let size_limit = queue.space.size_limit();
+            let may_pack = self.claimed.task.history.accepts_packs;
             let partial_output = queue
-                .on_disk(move |_| Ok(workspace.partial_output(size_limit)))
+                .on_disk(move |_| workspace.partial_output(size_limit, may_pack))
                 .await?;
             if let Some(remark) = partial_output.remark() {
                 *error = format!("{}\n{remark}", error.trim_end());
@@ -316,7 +317,9 @@ impl Held {
             answer: None,
         };
         if let Some(workspace) = record_context.workspace {
-            let files = Box::pin(workspace.collect(queue, record_context.input.is_some())).await?;
+            let is_checked = record_context.input.is_some();
+            let may_pack = self.claimed.task.history.accepts_packs;
+            let files = Box::pin(workspace.collect(queue, is_checked, may_pack)).await?;
             delivery.output = queue
                 .manifest_of(&files, Vec::new())
                 .with_value(delivery.output);
@@ -433,8 +436,7 @@ impl Held {
         let mut uploads = queue.upload(&files, large_output, access).await?;
         let mut attached = Vec::new();
         if let Some(Group::Job(_)) = self.claimed.task.terms.group {
-            let stored = |file: &&Scanned| file.packed.root.length > 0;
-            let returned = uploads.drain(..delivery.files.iter().filter(stored).count());
+            let returned = uploads.drain(..sources_of(&delivery.files).count());
             attached = Box::pin(self.charge(returned.collect())).await?;
         }
         let roots: Vec<_> = uploads.iter().map(Upload::root).collect();

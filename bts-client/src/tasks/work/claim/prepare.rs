@@ -8,7 +8,8 @@ use futures_util::{StreamExt, stream};
 use crate::access::now_ms;
 use crate::error::{Error, Unusable};
 use crate::large::reference::Reference;
-use crate::tasks::record::bundle::{Bundle, Inventory, Manifest, ManifestEntry};
+use crate::tasks::record::bundle::{Bundle, Inventory, Manifest};
+use crate::tasks::record::manifest_entry::ManifestEntry;
 use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Group, Parent, Task, batch};
 use crate::tasks::store::Stored;
 use crate::tasks::store::latch::Progress;
@@ -115,7 +116,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
             .iter()
             .flat_map(|workspace| workspace.manifest.files.values());
         own_files.extend(large.map(|reference| reference.root));
-        own_files.extend(brought.filter(|file| !file.is_shared).map(|file| file.root));
+        own_files.extend(brought.filter_map(ManifestEntry::own_root));
     }
     Ok(Ready {
         inputs: inputs_of(worker, claimed, input.value).await?,
