@@ -107,8 +107,8 @@ pub(crate) struct Shared {
     pub(crate) sealed: SharedLru<SpaceName, bool>,
     /// Whether any client has created a sealing key for a space.
     pub(crate) has_sealing_key: SharedLru<SpaceName, bool>,
-    /// For the first id of a log: the number of a configuration, and a length that the log had in it.
-    pub(crate) log_lengths: SharedLru<VersionId, (u64, u64)>,
+    /// Lower bounds for the lengths of logs, by the id of their first value.
+    pub(crate) log_lengths: SharedLru<VersionId, u64>,
     /// Lower bound for the queue position (*place*) of this client's next task.
     pub(crate) next_place: AtomicU64,
     /// Negative cache of the contents that this client could not read.

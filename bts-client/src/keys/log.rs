@@ -218,11 +218,22 @@ impl Log {
     pub async fn next_index(&self) -> Result<u64, Error> {
         calls::run(async {
             self.keys.entries.shared.check_process()?;
-            let (seen_in, known) = self.known();
-            let mut len = self.search_end(known).await?;
-            // A restore can shorten the log.
-            if known > 0 && seen_in != self.configuration() && !self.has_index(len - 1).await? {
-                len = self.search_end(0).await?;
+            let (mut len, mut absent) = (self.known_len(), None);
+            // An exponential search, and then one that divides the range. The upper bound only
+            // falls, so concurrent appends cannot starve the search.
+            for round in 0.. {
+                let probes = probes(round, len, absent);
+                if probes.is_empty() {
+                    break;
+                }
+                let found = try_join_all(probes.iter().map(|index| self.has_index(*index))).await?;
+                for (index, is_present) in probes.into_iter().zip(found) {
+                    if is_present {
+                        len = index + 1;
+                    } else {
+                        absent = Some(index.min(absent.unwrap_or(index)));
+                    }
+                }
             }
             self.raise_known_len(len);
             Ok(len)
@@ -329,45 +340,15 @@ impl Log {
         }))
     }
 
-    /// Returns the length of the log, which is at least `len`.
-    async fn search_end(&self, mut len: u64) -> Result<u64, Error> {
-        let mut absent = None;
-        // An exponential search, and then one that divides the range. The upper bound only
-        // falls, so concurrent appends cannot starve the search.
-        for round in 0.. {
-            let probes = probes(round, len, absent);
-            if probes.is_empty() {
-                break;
-            }
-            let found = try_join_all(probes.iter().map(|index| self.has_index(*index))).await?;
-            for (index, is_present) in probes.into_iter().zip(found) {
-                if is_present {
-                    len = index + 1;
-                } else {
-                    absent = Some(index.min(absent.unwrap_or(index)));
-                }
-            }
-        }
-        Ok(len)
-    }
-
-    /// Returns the number of a configuration, and a length that the log had in it.
-    fn known(&self) -> (u64, u64) {
-        let lengths = &self.keys.entries.shared.log_lengths;
-        lengths.get(&self.keys.log_id(0)).unwrap_or_default()
-    }
-
+    /// Returns a lower bound for the length of the log.
     fn known_len(&self) -> u64 {
-        self.known().1
+        let lengths = &self.keys.entries.shared.log_lengths;
+        lengths.get(&self.keys.log_id(0)).unwrap_or(0)
     }
 
     fn raise_known_len(&self, len: u64) {
         let lengths = &self.keys.entries.shared.log_lengths;
-        lengths.raise(self.keys.log_id(0), (self.configuration(), len));
-    }
-
-    fn configuration(&self) -> u64 {
-        self.keys.entries.shared.cluster().configuration().number()
+        lengths.raise(self.keys.log_id(0), len);
     }
 
     async fn has_index(&self, index: u64) -> Result<bool, Error> {

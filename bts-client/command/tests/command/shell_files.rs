@@ -87,7 +87,7 @@ fn shell_small_files_travel_in_packs() {
         bts tasks debug q $(head -1 ids) 2> log; same bts-task-* a
         rm -r a.out; echo a | push c --id c --attesters alice $files; work c -- sh -c "$run" {} > out 2> log
         bts tasks wait c c --return {}.out 2> log; same a.out a
-        echo b | FAIL=1 code bts tasks map f --attempts 1 --results r $files -- sh -c "$run" {} 2> log; same r/failed/b/files/b.out b"#;
+        rmdir src/none; echo b | FAIL=1 code bts tasks map f --attempts 1 --results r $files -- sh -c "$run" {} 2> log; same r/failed/b/files/b.out b"#;
     step(&site, script, "4\n6\n1000\ncode 1\n");
 }
 

@@ -19,14 +19,13 @@ use crate::runtime::lru::SharedLru;
 use crate::runtime::mutex::lock;
 use crate::runtime::{calls, host};
 use crate::tasks::checked::entry;
-use crate::tasks::record::names::Return;
 use crate::tasks::record::{Form, Retention, TaskState};
 use crate::tasks::store::acknowledgements::{self, Common, Listed, RESULTS_MAX, WRITES_PER_COUNT};
 use crate::tasks::store::{CONCURRENT, Queue, with_retry};
 use crate::tuple::Field;
 
 const BATCH_TIME: Duration = Duration::from_secs(1);
-/// How often a write that waits for quota checks whether it holds up the workers.
+/// How often a write that waits for quota checks whether it blocks the workers.
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// After this time, the results of a failed write stay until they are read again.
 const WRITE_TIME: Duration = Duration::from_secs(600);
@@ -135,13 +134,13 @@ impl Unread {
         let mut guard = lock(&unwritten.batches);
         let is_first = guard.is_none();
         let batches = guard.get_or_insert_default();
-        let has_room = |batch: &&mut Batch| {
+        let is_open = |batch: &&mut Batch| {
             let (one, other) = (&batch.queue, &self.queue);
             (&one.name, &one.entries().name) == (&other.name, &other.entries().name)
                 && batch.common == self.common
                 && batch.results.len() < RESULTS_MAX
         };
-        match batches.iter_mut().rev().find(has_room) {
+        match batches.iter_mut().rev().find(is_open) {
             Some(batch) => batch.results.push(self.result),
             None => batches.push(Batch {
                 queue: self.queue.clone(),
@@ -184,23 +183,13 @@ async fn saves_all(queue: &Queue, found: &Found) -> Result<bool, Error> {
         return Ok(true);
     }
     let (entry, terms, input) = found.as_pushed();
-    let lists = async {
-        let pushed = queue.input_of(entry, terms.form, input).await?.manifest;
-        Ok((
-            pushed,
-            queue.wanted_files(entry, (terms.form, input)).await?,
-        ))
+    let check = async {
+        let pushed = queue.input_of(entry, terms.form, input).await?;
+        let wanted = queue.wanted_patterns(entry, &pushed).await?;
+        let returns = pushed.manifest.map(|list| list.returns);
+        Ok(queue.files.saves_all(&wanted, &returns.unwrap_or_default()))
     };
-    let Some((pushed, wanted)) = if_usable(lists.await)? else {
-        return Ok(false);
-    };
-    let is_wanted = |one: &Return| {
-        wanted
-            .returns
-            .iter()
-            .any(|other| other.pattern == one.pattern)
-    };
-    Ok(pushed.iter().flat_map(|list| &list.returns).all(is_wanted))
+    Ok(if_usable(check.await)?.unwrap_or(false))
 }
 
 fn write_all(queue: Queue) -> impl Future<Output = ()> + Send {
@@ -246,7 +235,7 @@ impl Batch {
         };
         // A backlog can fill the submitter's quota while the workers wait for this write. They
         // would evict the results at once, so the reader removes them instead.
-        let held_up = async {
+        let blocking = async {
             loop {
                 queue.sleep(CHECK_EVERY).await;
                 if is_share_full(queue).await? {
@@ -264,7 +253,7 @@ impl Batch {
                 }
                 return Ok(());
             }
-            held_up = held_up, if common.job.is_none() => held_up?,
+            blocking = blocking, if common.job.is_none() => blocking?,
         }
         let remove = |result| async move {
             let removing = acknowledgements::remove(queue, queue.me(), result);

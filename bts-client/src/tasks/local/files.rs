@@ -264,6 +264,12 @@ impl Files {
         !self.sent.is_empty()
     }
 
+    /// Returns whether a reader that requests `wanted` saves all files that a task `returns`.
+    pub(crate) fn saves_all(&self, wanted: &[Return], returns: &[Return]) -> bool {
+        let is_wanted = |one: &Return| wanted.iter().any(|other| other.pattern == one.pattern);
+        self.results.is_some() || returns.iter().all(is_wanted)
+    }
+
     pub(crate) fn has_fixed_returns(&self) -> bool {
         self.returned.iter().all(|(name, _)| name.is_fixed())
     }

@@ -221,7 +221,7 @@ impl Job {
         }
         let value = value.unwrap_or(&input);
         let returns = queue.files.returns(value)?;
-        task.previous.retention = self.retention(saves_all(&queue.files, &returns, &then));
+        task.previous.retention = self.retention(saves_any_and_all(&queue.files, &returns, &then));
         task.previous.changed_files = match queue.scan_input_files(value, task.is_checked()).await {
             Ok(files) => changed_files(then.as_ref(), Some(&queue.manifest_of(&files, returns))),
             Err(Error::File { path, .. }) => {
@@ -277,7 +277,7 @@ impl Job {
         for (input, (value, pushed)) in planned.inputs.iter_mut().zip(&stored) {
             let wanted = queue.files.wanted_of(value, pushed.as_ref());
             let wanted = wanted.unwrap_or_default();
-            input.retention = self.retention(saves_all(&queue.files, &wanted, pushed));
+            input.retention = self.retention(saves_any_and_all(&queue.files, &wanted, pushed));
         }
         let inputs = stored.into_iter().map(|(input, _)| input).collect();
         Ok((inputs, planned))
@@ -346,10 +346,9 @@ impl Job {
 
 /// Returns whether the task with this manifest returns files, and a reader that requests `wanted`
 /// saves all of them.
-fn saves_all(files: &Files, wanted: &[Return], pushed: &Option<Manifest>) -> bool {
+fn saves_any_and_all(files: &Files, wanted: &[Return], pushed: &Option<Manifest>) -> bool {
     let returns = pushed.as_ref().map_or(&[][..], |pushed| &pushed.returns);
-    let is_wanted = |one: &Return| wanted.iter().any(|other| other.pattern == one.pattern);
-    !returns.is_empty() && (files.results_directory().is_some() || returns.iter().all(is_wanted))
+    !returns.is_empty() && files.saves_all(wanted, returns)
 }
 
 impl ListedTask {

@@ -31,7 +31,7 @@ pub(crate) const READ: &str = "task read";
 pub(crate) const RESULTS_MAX: usize = 256;
 const RESULTS: Position = Position::Input;
 const HOLDER: Position = Position::Output;
-/// One eviction examines at most this many acknowledgements, which a submitter can fill with junk.
+/// One eviction examines at most this many acknowledgements, because a submitter can write useless ones.
 const EXAMINED_MAX: usize = 512;
 /// Acknowledgements may use `1 / OWN_QUOTA_DIVISOR` of their author's quota. The author counts them
 /// after this many writes on average, because a process may write only one.

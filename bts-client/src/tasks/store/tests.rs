@@ -247,7 +247,7 @@ async fn uploads_wait_while_too_many_have_no_tuple() -> Tested {
     let uploads = large::upload(&alice.entries, vec![source; 2], None).await?;
     let _others = unattached.try_acquire_many(free as u32 - 2)?;
     let write = || ("large".repeat(20_000),);
-    let hasty = alice.with_timeout(std::time::Duration::from_millis(100));
+    let hasty = alice.with_timeout(Duration::from_millis(100));
     assert!(hasty.out(write()).await.is_err());
     assert_eq!(unattached.available_permits(), 0);
     drop(uploads);

@@ -57,18 +57,27 @@ impl Queue {
         entry: &VersionId,
         input: (Form, &Field),
     ) -> Result<Wanted, Unusable> {
-        let returns = self.wanted_patterns(entry, input).await?;
-        let saves_any = !returns.is_empty() || matches!(self.files.saving, Saving::Within(_));
+        let (form, input) = input;
+        let wants_any = match &self.files.saving {
+            Saving::Exactly(wanted) => !wanted.is_empty(),
+            Saving::Named => self.files.returns_any(),
+            Saving::AsPushed => *entry.origin() == self.me() && form == Form::Files,
+            Saving::Within(_) => form == Form::Files,
+        };
+        if !wants_any {
+            return Ok(Wanted::default());
+        }
+        let pushed = self.input_of(entry, form, input).await?;
+        let returns = self.wanted_patterns(entry, &pushed).await?;
         let mut denied = Denied::default();
-        if saves_any && input.0 == Form::Files {
-            denied = self.denied_by_inputs(entry, input.1).await?;
+        if !returns.is_empty() || matches!(self.files.saving, Saving::Within(_)) {
+            denied = self.denied_by_inputs(pushed.manifest).await?;
         }
         Ok(Wanted { returns, denied })
     }
 
     /// A manifest has no permissions, so a file that this host no longer has counts as private.
-    async fn denied_by_inputs(&self, entry: &VersionId, input: &Field) -> Result<Denied, Unusable> {
-        let brought = self.input_of(entry, Form::Files, input).await?.manifest;
+    async fn denied_by_inputs(&self, brought: Option<Manifest>) -> Result<Denied, Unusable> {
         let check = move |files: &Files| {
             let denied = |(name, sent): (&FileName, &ManifestEntry)| {
                 let local = files.path_of(name.as_path()).metadata();
@@ -84,24 +93,20 @@ impl Queue {
         Ok(self.on_disk(check).await?)
     }
 
-    async fn wanted_patterns(
+    /// Returns the patterns that this handle wants from the task with this entry and input.
+    pub(crate) async fn wanted_patterns(
         &self,
         entry: &VersionId,
-        input: (Form, &Field),
+        pushed: &Bundle,
     ) -> Result<Vec<Return>, Unusable> {
         let files = &self.files;
         let is_own = *entry.origin() == self.me();
-        let wants_any = match &files.saving {
+        match &files.saving {
             Saving::Exactly(wanted) => return Ok(wanted.clone()),
-            Saving::Named => files.returns_any(),
-            Saving::AsPushed => is_own && input.0 == Form::Files,
-            Saving::Within(_) => input.0 == Form::Files,
-        };
-        if !wants_any {
-            return Ok(Vec::new());
+            Saving::Named if !files.returns_any() => return Ok(Vec::new()),
+            _ => {}
         }
-        let (form, input) = input;
-        let Bundle { value, manifest } = self.input_of(entry, form, input).await?;
+        let Bundle { value, manifest } = pushed.clone();
         let wanted = files.wanted_of(&value, manifest.as_ref())?;
         if let Saving::Within(_) = files.saving {
             return Ok(wanted);

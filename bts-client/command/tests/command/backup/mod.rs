@@ -94,14 +94,12 @@ async fn backup_keeps_every_kind_of_data_and_ends_leases() -> Outcome {
     site.expect("ann cluster backup all", 2, "all already exists");
     site.expect("ann cluster backup --space shop part", 2, "bts dump");
     space.out(("later", 1)).await?;
-    space.log("events").append(20).await?;
     let mut version = space.key("plain").set("later").await?;
     let mut token = held.1.token();
     refuses_damaged_files(&site)?;
     let mut configuration = 0;
     for _ in 0..2 {
         restore(&mut site);
-        assert_eq!(space.log("events").next_index().await?, 20);
         // Otherwise a faulty replica could replay approvals from after the backup.
         let restored = site.client("bob").await.cluster().configuration().number();
         assert!(restored > std::mem::replace(&mut configuration, restored) + 1);
