@@ -25,6 +25,12 @@ def test_stubs_match_the_native_module_and_types_are_consistent(tmp_path):
     subprocess.run([sys.executable, "-m", "mypy", "--strict", "-p", "bts"], check=True, cwd=tmp_path)
 
 
+def test_installed_command_does_not_import_the_package():
+    command = [sys.executable, "-X", "importtime", Path(sys.executable).with_name("bts"), "--version"]
+    done = subprocess.run(command, check=True, capture_output=True, text=True)
+    assert done.stdout.startswith("bts ") and not re.search(r"\| +(bts|asyncio|signal)$", done.stderr, re.MULTILINE)
+
+
 def test_help_describes_everything():
     for module in (bts, bts.aio):
         for item in filter(inspect.isclass, (getattr(module, name) for name in module.__all__)):

@@ -1,0 +1,22 @@
+"""The entry point of the bundled `bts` command. It is outside the package `bts`, whose import costs far more than most commands."""
+
+import _signal  # type: ignore[import-not-found, unused-ignore]
+import sys
+from importlib.machinery import ExtensionFileLoader, PathFinder
+
+_NATIVE = "bts._native"
+
+
+def main() -> None:
+    if sys.argv[1:2] == ["worker"]:
+        from bts._worker_command import work
+
+        sys.exit(work(sys.argv[2:]))
+    # `bts` handles Ctrl-C itself. The module `signal` would import `enum`.
+    _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
+    if _NATIVE not in sys.modules:
+        spec = PathFinder.find_spec(_NATIVE, [f"{__file__.rpartition('/')[0]}/bts"])
+        assert spec and isinstance(spec.loader, ExtensionFileLoader), "the package bts is installed beside this module"
+        sys.modules[_NATIVE] = spec.loader.create_module(spec)
+        spec.loader.exec_module(sys.modules[_NATIVE])
+    sys.exit(sys.modules[_NATIVE].command(sys.executable, ["bts", *sys.argv[1:]]))
