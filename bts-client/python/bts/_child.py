@@ -28,7 +28,7 @@ Function = Callable[[Any], Any]
 """Takes the input of a task. Returns the result as a field, or an awaitable of the result."""
 
 _log = logging.getLogger("bts")
-_LENGTH_BYTES, _FIRST_READ_BYTES = 8, 4096
+_LENGTH_BYTES = 8
 # POSIX guarantees that a write of this many bytes to a pipe is atomic.
 _ATOMIC_BYTES = 512
 
@@ -112,6 +112,14 @@ class Attempt:
 
     def _append(self, text: str) -> None:
         self._send(_native.pack_log(_storable(text)))
+
+    def _borrow(self, name: str) -> bytes:
+        """Return a part that the executor has lent to its local processes."""
+        with self._lock:
+            self._send(_native.pack_borrow(name))
+            if self._connection and (data := _read_message(self._connection)):
+                return data
+        raise LookupError("the executor no longer waits for this call")
 
     def _send(self, message: bytes) -> None:
         with self._lock, contextlib.suppress(OSError):
@@ -221,7 +229,7 @@ class _Child:
             with contextlib.suppress(ConnectionError, EOFError):
                 self._connection.sendall(b"\0")
                 while not self.is_stopped:
-                    self._answer(**_native.unpack_request(self._read_request()))
+                    self._answer(**_native.unpack_request(_read_message(self._connection)))
         finally:
             if self._own_loop:
                 self._own_loop.close()
@@ -259,20 +267,6 @@ class _Child:
             if not self._may_continue or len(reply) > _ATOMIC_BYTES or time.time() > deadline:
                 return self._connection.sendall(reply)
             os.write(self._outcomes, reply)
-
-    def _read_request(self) -> bytes:
-        # The worker sends nothing more until it has the reply, so one read may cover both the length prefix and the message.
-        data = self._connection.recv(_FIRST_READ_BYTES)
-        if len(data) < _LENGTH_BYTES:
-            data = self._read_exact(data, _LENGTH_BYTES)
-        return self._read_exact(data[_LENGTH_BYTES:], int.from_bytes(data[:_LENGTH_BYTES], "little"))
-
-    def _read_exact(self, data: bytes, size: int) -> bytes:
-        while len(data) < size:
-            if not (part := self._connection.recv(size - len(data), socket.MSG_WAITALL)):
-                raise EOFError
-            data += part
-        return data
 
     def _run(self, field: Any) -> bytes:
         """Return the reply to an input."""
@@ -325,6 +319,19 @@ class _Child:
             return await awaitable
         finally:
             loop.remove_reader(self._connection)
+
+
+def _read_message(connection: socket.socket) -> bytes:
+    return _read_exact(connection, int.from_bytes(_read_exact(connection, _LENGTH_BYTES), "little"))
+
+
+def _read_exact(connection: socket.socket, size: int) -> bytes:
+    data = b""
+    while len(data) < size:
+        if not (part := connection.recv(size - len(data), socket.MSG_WAITALL)):
+            raise EOFError
+        data += part
+    return data
 
 
 def traceback_of(error: BaseException) -> str:

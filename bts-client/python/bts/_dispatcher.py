@@ -17,6 +17,7 @@ from typing import Any
 from . import _blocking, _native, _pickles
 from ._calls import wait
 from ._futures import Future, MappedCall
+from ._parts import Part, Pickled
 from ._values import Config
 from ._workers import Processes, Supervisor
 
@@ -25,6 +26,8 @@ _log = logging.getLogger("bts")
 _INTERVAL = 0.1
 # Seconds without an outcome before an executor queries the pending reasons, and the timeout of this query.
 _QUIET_TIME, _QUERY_TIMEOUT = 5.0, 1.0
+# Seconds without a call before an executor drops its copies of the latest large arguments.
+_KEEP_TIME = 5.0
 # The maximum number of calls, and of bytes, that are pickled at a time.
 _CHUNK_CALLS, _CHUNK_BYTES = 1024, 16 * 1024 * 1024
 # Bounds on the capacity (calls in flight) reported for a shared queue, which workers may join at any time.
@@ -68,6 +71,8 @@ class Dispatcher:
         self._lock = threading.Condition()
         self._unsent: deque[tuple[Future | MappedCall, _pickles.Call | _pickles.MappedCopy]] = deque()
         self._sent: dict[int, Future | MappedCall] = {}
+        self._lent: dict[int, list[Part]] = {}
+        """Keeps the parts that each sent call may borrow."""
         self._feed: _native.Feed | None = None
         self._thread: threading.Thread | None = None
         self._is_finishing = False
@@ -185,6 +190,7 @@ class Dispatcher:
     def _start(self) -> threading.Thread:
         with contextlib.ExitStack() as stack:
             feed = self._feed = wait(self._queue.feed())
+            self._calls.parts.lend = None if self._address.is_shared else feed.lend
             if self._processes:
                 worker = self._queue.work(feed, slots=self._processes, calls_max=self._calls_per_child)
                 supervisor = Supervisor(worker, self._children)
@@ -224,6 +230,8 @@ class Dispatcher:
                 futures = self._unfinished()
                 self._unsent.clear()
                 self._sent.clear()
+                self._lent.clear()
+                self._calls.parts.latest.clear()
             for future in futures:
                 future.complete(None, BrokenProcessPool(f"the executor stopped: {self.failure}"))
             with self._lock:
@@ -232,13 +240,17 @@ class Dispatcher:
             self._client.close()
 
     def _serve(self, feed: _native.Feed) -> None:
-        quiet_since = time.monotonic()
+        quiet_since = idle_since = time.monotonic()
         while self._should_continue():
             outcomes, needs_calls = wait(feed.next(bool(self._unsent), _INTERVAL))
             if outcomes or not self._sent:
                 quiet_since = time.monotonic()
             if needs_calls and self._unsent:
                 self._send(feed)
+            if self._sent:
+                idle_since = time.monotonic()
+            elif time.monotonic() - idle_since > _KEEP_TIME:
+                self._calls.parts.latest.clear()
             self._complete(outcomes)
             with self._lock:
                 self._lock.notify_all()
@@ -269,12 +281,14 @@ class Dispatcher:
         with self._lock:
             pickled = [(future, pickle) for future, pickle in pickled if not future.is_unwanted]
             indexes = feed.send([(pickle.parts, pickle.series) for _, pickle in pickled])
-            for index, (future, _) in zip(indexes, pickled):
+            for index, (future, pickle) in zip(indexes, pickled):
                 future.sent, self._sent[index] = (feed, index), future
+                if pickle.lent:
+                    self._lent[index] = pickle.lent
             for _ in range(count):
                 self._unsent.popleft()
 
-    def _pickle(self, future: Future | MappedCall, call: _pickles.Call | _pickles.MappedCopy) -> _pickles.Pickled | None:
+    def _pickle(self, future: Future | MappedCall, call: _pickles.Call | _pickles.MappedCopy) -> Pickled | None:
         try:
             return call[0].dumps(call[1]) if len(call) == 2 else self._calls.dumps(call)
         except BaseException as error:
@@ -300,6 +314,7 @@ class Dispatcher:
         with self._lock:
             for index in ended:
                 self._sent.pop(index).sent = None
+                self._lent.pop(index, None)
 
     def _explain(self, feed: _native.Feed) -> None:
         for sentence, lacks_workers in wait(feed.pending_reasons(_QUERY_TIMEOUT)):

@@ -16,28 +16,24 @@ import secrets
 import socket
 import sys
 import time
-import weakref
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from dataclasses import dataclass
 from enum import Enum
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, SimpleNamespace
-from typing import Any, NamedTuple
+from typing import Any
 
 import cloudpickle  # type: ignore[import-untyped, unused-ignore]
 
 from . import _memmaps, _modules, _native
 from ._child import Declined, Stopped, traceback_of
+from ._parts import Part, PartWriter, Pickled, Pieces, SharedParts, join_short, open_joined, unpack
 
 Call = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 
 # Functions are sent as byte code, which changes with each minor version.
 _PYTHON = f"{sys.implementation.name} {sys.version_info.major}.{sys.version_info.minor}"
-# A longer write of a pickler is not a frame, but the data of one array or string.
-_FRAME_BYTES_MAX = 160 * 1024
-# Shorter parts of a call are concatenated.
-_PART_BYTES_MIN = 16 * 1024
 # A process caches the globals of this many executors (LRU).
 _INITIALIZED_MAX = 8
 # Later protocols add a frame, which is longer than a simple value.
@@ -61,40 +57,22 @@ class Batch:
 
 
 @dataclass
-class _Part:
-    """Bytes of a pickle that several copies may share."""
-
-    data: bytes
-    native: _native.Part | None = None
-
-
-@dataclass
 class Copy:
     """A snapshot of a call, as a pickle. It is unpickled as a function without arguments, which unpickles the call and runs it."""
 
     function: object
     """Used only for the name of the task, and for its module versions."""
-    parts: list[_Part]
+    parts: list[Part]
     error: BaseException | None = None
     """Why the call cannot be pickled."""
 
     def __call__(self) -> Any:
-        return _call_pickled([part.data for part in self.parts])
+        return _call([part.data for part in self.parts])
 
     def __reduce__(self) -> tuple[Any, ...]:
         if self.error is not None:
             raise self.error
-        return functools.partial, (_call_pickled, [part.data for part in self.parts])
-
-
-class Pickled(NamedTuple):
-    """A call in the form that `Feed.send` takes."""
-
-    parts: list[_native.Part]
-    series: int | None
-    """Calls with the same number may share a task."""
-    new_bytes: int
-    """The memory that the feed needs for this call, excluding the parts shared with earlier calls."""
+        return functools.partial, (_call, [part.data for part in self.parts])
 
 
 class Series:
@@ -106,7 +84,7 @@ class Series:
         self._calls, self._function = calls, function
         self._number = next(self._numbers)
         self._began = time.time()
-        self._head: list[_native.Part] = []
+        self._head: list[Part] = []
         self._imports: object = None
 
     def dumps(self, copy: Copy) -> Pickled:
@@ -114,15 +92,8 @@ class Series:
             raise copy.error
         # The arguments may need modules that the iterables have imported.
         if self._imports != (imports := _modules.latest_import()):
-            self._head = [_native.Part(data) for data in _join_short(self._calls.head((self._function, (), {}), self._began))]
-            self._imports = imports
-        parts, new_bytes = self._head.copy(), 0
-        for part in copy.parts:
-            if part.native is None:
-                part.native = _native.Part(part.data)
-                new_bytes += len(part.data)
-            parts.append(part.native)
-        return Pickled(parts, self._number, new_bytes)
+            self._head, self._imports = self._calls.head((self._function, (), {}), self._began), imports
+        return self._calls.parts.pack(self._head, copy.parts, self._number)
 
 
 MappedCopy = tuple[Series, Copy]
@@ -134,12 +105,12 @@ class Copier:
     Because such an object may have changed, its call gets a new pickle of the function. All other calls share the first pickle.
     """
 
-    def __init__(self, function: Callable[..., Any], shared: "weakref.WeakValueDictionary[bytes, _Part]", shares_globals: bool) -> None:
+    def __init__(self, function: Callable[..., Any], shared: SharedParts, shares_globals: bool) -> None:
         self.new_bytes = 0
         """The memory that the copies have used so far. Equal parts count once."""
         self._function, self._shared, self._shares_globals = function, shared, shares_globals
         self._written: list[bytes] = []
-        self._file = _Parts()
+        self._file = PartWriter(self._shared)
         self._pickler = _pickler(self._file, shares_globals)
         self._start = self._dump(self._pickler, self._file, [*_values_of((function, (), {})), function])
         classes = (it for _, it in self._pickler.memo.copy().values() if isinstance(it, type) and not _is_pickled_by_reference(it))
@@ -156,15 +127,15 @@ class Copier:
         values = list(_values_in([*args, *kwargs.values()]))
         start, alias = self._marked_start
         self._mark_changed_classes()
-        pickler = _pickler(file := _Parts(), shares_globals=False)
+        pickler = _pickler(file := PartWriter(self._shared), shares_globals=False)
         pickler.memo = self._pickler.memo
         pickler.globals_ref.update(self._pickler.globals_ref)
         rest = self._dump(pickler, file, [*values, (alias, args, kwargs)])
         # A false positive, from data that happens to contain these bytes, only costs a new pickle.
-        if not any(_STALE_REFERENCE in part.data for part in rest.parts):
+        if not any(_STALE_REFERENCE in part.data for part in rest.parts if part.has_opcodes):
             return Copy(self._function, start + rest.parts, rest.error)
         call = self._function, args, kwargs
-        return self._dump(_pickler(file := _Parts(), self._shares_globals), file, [*_values_of(call), call])
+        return self._dump(_pickler(file := PartWriter(self._shared), self._shares_globals), file, [*_values_of(call), call])
 
     def chunks(self, inputs: Iterator[tuple[Any, ...]], size: int) -> Iterator[Copy | Batch]:
         """Yield functions that make `size` calls each. Calls share a copy only if no argument in their chunk can change."""
@@ -179,10 +150,10 @@ class Copier:
         data = b"".join(self._written)
         self._written.clear()
         self.new_bytes += len(data)
-        return Copy(self._function, [*self._start.parts, _Part(data)])
+        return Copy(self._function, [*self._start.parts, Part(data)])
 
     @functools.cached_property
-    def _marked_start(self) -> tuple[list[_Part], object]:
+    def _marked_start(self) -> tuple[list[Part], object]:
         """Give the function's mutable objects `_STALE_INDEX` in the memo, so that a pickle reveals whether it refers to any of them.
 
         Return the parts that precede the arguments, and an alias that is pickled as a valid reference to the function.
@@ -208,22 +179,15 @@ class Copier:
 
         self._pickler.memo = {key: (_STALE_INDEX if is_stale(it) else index, it) for key, (index, it) in self._pickler.memo.copy().items()}
 
-    def _dump(self, pickler: Any, file: "_Parts", values: list[Any]) -> Copy:
+    def _dump(self, pickler: Any, file: PartWriter, values: list[Any]) -> Copy:
         try:
-            file.dump(pickler, values)
+            parts, new_bytes = file.dump(pickler, values)
         except KeyboardInterrupt:
             raise
         except BaseException as error:
             return Copy(self._function, [], error.with_traceback(None))
-        parts = [self._share(part) for part in file.parts]
-        file.parts.clear()
+        self.new_bytes += new_bytes
         return Copy(self._function, parts)
-
-    def _share(self, data: bytes) -> _Part:
-        if (part := self._shared.get(data)) is None:
-            part = self._shared[data] = _Part(data)
-            self.new_bytes += len(data)
-        return part
 
 
 def _call_each(function: Callable[..., Any], inputs: list[tuple[Any, ...]]) -> list[Any]:
@@ -278,8 +242,8 @@ class Calls:
         _modules.note_imports()
         self._token = secrets.token_hex(16)
         self._id = self._token if initializer else None
-        self._remote = _dumps((initializer, initargs)) if initializer and is_remote else b""
-        self._shared = weakref.WeakValueDictionary[bytes, _Part]()
+        self._remote = Part(_dumps((initializer, initargs)) if initializer and is_remote else b"")
+        self.parts = SharedParts()
         self.initializer: Callable[[], object] | None = None
         """Initializes a local process. The process inherits the arguments, which may be locks and queues."""
         if initializer and self._id:
@@ -290,22 +254,20 @@ class Calls:
             self.initializer = _memmaps.Watched(functools.partial(_initialize, self._id, function, initargs))
 
     def copier(self, function: Callable[..., Any]) -> Copier:
-        return Copier(function, self._shared, shares_globals=bool(self._id))
+        return Copier(function, self.parts, shares_globals=bool(self._id))
 
     def dumps(self, call: Call) -> Pickled:
-        head = self.head(call, time.time())
-        file = _Parts()
-        file.dump(_pickler(file, shares_globals=bool(self._id)), [*_values_of(call), call])
-        parts = [*head, *_join_short(file.parts)]
-        return Pickled([_native.Part(part) for part in parts], None, sum(map(len, parts)))
+        head, file = self.head(call, time.time()), PartWriter(self.parts)
+        parts, _ = file.dump(_pickler(file, shares_globals=bool(self._id)), [*_values_of(call), call])
+        return self.parts.pack(head, join_short(parts), None)
 
-    def head(self, call: Call, called_at: float) -> list[bytes]:
+    def head(self, call: Call, called_at: float) -> list[Part]:
         """Return the parts that precede the pickles of a call."""
         functions = list({id(it): it for it in _functions_of(call)}.values())
         name = getattr(functions[0], "__qualname__", type(functions[0]).__name__) if functions else ""
-        header = {"function": str(name)[:100], "python": _PYTHON, "executor": self._id, "initializer": len(self._remote), "time": called_at}
-        lines = [json.dumps(line).encode() + b"\n" for line in (header, [self._token, _modules.versions(functions)])]
-        return [*lines, self._remote] if self._remote else lines
+        header = {"function": str(name)[:100], "python": _PYTHON, "executor": self._id, "initializer": len(self._remote.data), "time": called_at}
+        lines = [Part(json.dumps(line).encode() + b"\n") for line in (header, [self._token, _modules.versions(functions)])]
+        return join_short([*lines, self._remote] if self._remote.data else lines)
 
 
 def run(task: Any) -> bytes:
@@ -315,7 +277,7 @@ def run(task: Any) -> bytes:
     if not (_running.head and type(task) is bytes and task.startswith(_running.head)):
         _running = _read_head(task if type(task) is bytes else b"")
     _modules.before_call(_running.needs)
-    outcome = outcome_of(functools.partial(_call, task, len(_running.head)))
+    outcome = outcome_of(lambda: _call(unpack(task, len(_running.head))))
     _modules.after_call(_running.needs)
     return outcome
 
@@ -341,14 +303,10 @@ def start_local_process(initializer: Callable[[], object] | None) -> None:
     _modules.note_start()
 
 
-def _call_pickled(parts: list[bytes]) -> Any:
-    return _call(b"".join(parts), 0)
-
-
-def _call(data: bytes, start: int) -> Any:
-    """Unpickle and run a call of the running task. The call begins at the offset `start`."""
+def _call(pieces: Pieces) -> Any:
+    """Unpickle and run a call of the running task."""
     try:
-        function, args, kwargs = _load_initialized(_running.executor, data, start) if _running.executor else _load_last(data, start)
+        function, args, kwargs = _load_initialized(_running.executor, pieces) if _running.executor else _load_last(pieces)
     except (Stopped, Declined):
         raise
     except ModuleNotFoundError as error:
@@ -399,43 +357,6 @@ def _with_cause(error: BaseException, traceback: str) -> BaseException:
     # This also works for a frozen dataclass, and fails for anything but an exception.
     vars(BaseException)["__cause__"].__set__(error, _RemoteTraceback(f'\n"""\n{_native.escape(traceback)}\n"""'))  # type: ignore[arg-type, unused-ignore]
     return error
-
-
-class _Parts:
-    """A file for a pickler. The data of each large array and each large argument become parts of their own."""
-
-    def __init__(self) -> None:
-        self.parts: list[bytes] = []
-        self._part = bytearray()
-
-    def dump(self, pickler: Any, values: list[Any]) -> None:
-        """Pickle each value into parts of its own. `pickler` writes to this file."""
-        for value in {id(it): it for it in values}.values():
-            pickler.dump(value)
-            self.end_part()
-
-    def write(self, data: Any) -> None:
-        view = pickle.PickleBuffer(data).raw()
-        if len(view) > _FRAME_BYTES_MAX:
-            self.end_part()
-            self.parts.append(bytes(view))
-        else:
-            self._part += view
-
-    def end_part(self) -> None:
-        if self._part:
-            self.parts.append(bytes(self._part))
-            self._part.clear()
-
-
-def _join_short(parts: list[bytes]) -> list[bytes]:
-    joined: list[bytes] = []
-    for part in parts:
-        if joined and max(len(part), len(joined[-1])) < _PART_BYTES_MIN // 2:
-            joined[-1] += part
-        else:
-            joined.append(part)
-    return joined
 
 
 def _functions_of(call: Call) -> Iterator[object]:
@@ -540,22 +461,21 @@ def _initialize(executor: str, function: Any, args: tuple[Any, ...] | None) -> N
     names.extend(variables)
 
 
-def _load_initialized(executor: str, data: bytes, start: int) -> Any:
+def _load_initialized(executor: str, pieces: Pieces) -> Any:
     if executor not in _initialized:
         _initialize(executor, _running.initializer, None)
     variables, names = _initialized[executor] = _initialized.pop(executor)
     kept = {name: variables[name] for name in names if name in variables}
     try:
-        return _load_last(data, start)
+        return _load_last(pieces)
     finally:
         variables.update(kept)
 
 
-def _load_last(data: bytes, start: int) -> Any:
+def _load_last(pieces: Pieces) -> Any:
     """Return the last of several pickles that share a memo."""
-    file = io.BytesIO(data)
-    file.seek(start)
-    load, end = pickle.Unpickler(file).load, len(data)
+    file, end = open_joined(pieces), sum(map(len, pieces))
+    load = pickle.Unpickler(file).load
     call = load()
     while file.tell() < end:
         call = load()

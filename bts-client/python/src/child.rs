@@ -3,7 +3,9 @@
 //!
 //! The child sends a zero byte when it is ready, or else the reason why it cannot start. Then the
 //! worker sends a request with one input. The child sends any number of reports and log parts, and
-//! then its outcome. Each of these messages has an 8-byte little-endian length prefix.
+//! then its outcome. Each of these messages has an 8-byte little-endian length prefix. While
+//! an input runs, the child may also ask for one of the [`Loans`], and the worker answers with its
+//! bytes, or with none if the loan has ended.
 //!
 //! Inputs are pipelined, because waking the other side takes longer than a short call: a request to
 //! a process may have further inputs, which the process may start until a deadline. If the process
@@ -20,7 +22,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bincode::config::standard;
 use bincode::serde::{decode_from_slice, encode_into_std_write};
 use bts_client::Field;
-use bts_client::tasks::{Attempt, Outcome};
+use bts_client::tasks::{Attempt, Outcome, Part};
 use bts_command::Descendants;
 use bts_command::diagnostics::Stream;
 use pyo3::exceptions::PyValueError;
@@ -34,6 +36,7 @@ use tokio::time::timeout;
 
 use crate::capture::Capture;
 use crate::convert::Value;
+use crate::feed::Loans;
 
 /// The time between SIGTERM and SIGKILL. It is shorter than the time that a worker gives a stopped
 /// attempt.
@@ -67,6 +70,7 @@ pub(crate) struct Request<V> {
 enum Reply {
     Report(String),
     Log(String),
+    Borrow(String),
     Done(Field),
     Failed(String),
     RetryAfter(Duration, String),
@@ -107,6 +111,7 @@ pub(crate) struct Child {
     pub(crate) is_ahead: bool,
     /// The process, which leads a process group once it is ready. `None` for a thread.
     process: Option<Pid>,
+    loans: Loans,
 }
 
 /// A watchdog thread that kills a child and its descendants when the worker dies. The thread does
@@ -131,7 +136,7 @@ impl SpawnedChild {
 }
 
 impl Child {
-    pub(crate) fn new(birth: SpawnedChild) -> io::Result<Self> {
+    pub(crate) fn new(birth: SpawnedChild, loans: Loans) -> io::Result<Self> {
         birth.socket.set_nonblocking(true)?;
         let mut captures = Vec::new();
         if let Some((output, errors)) = birth.pipes {
@@ -146,6 +151,7 @@ impl Child {
             is_pipelined: false,
             is_ahead: false,
             process: birth.process,
+            loans,
         })
     }
 
@@ -195,6 +201,12 @@ impl Child {
             match self.next_reply().await? {
                 Reply::Report(text) => attempt.report(text),
                 Reply::Log(text) => attempt.log(text),
+                Reply::Borrow(name) => {
+                    let part = self.loans.get(&name);
+                    let bytes = part.as_deref().map_or(&[][..], Part::bytes);
+                    self.socket.write_u64_le(bytes.len() as u64).await?;
+                    self.socket.write_all(bytes).await?;
+                }
                 Reply::Done(result) => break Outcome::Done(result),
                 Reply::Failed(error) => break Outcome::Failed(error),
                 Reply::RetryAfter(time, error) => break Outcome::RetryAfter(time, error),
@@ -301,6 +313,11 @@ pub(crate) fn pack_report(text: String) -> PyResult<Vec<u8>> {
 #[pyfunction]
 pub(crate) fn pack_log(text: String) -> PyResult<Vec<u8>> {
     Ok(framed(&Reply::Log(text))?)
+}
+
+#[pyfunction]
+pub(crate) fn pack_borrow(name: String) -> PyResult<Vec<u8>> {
+    Ok(framed(&Reply::Borrow(name))?)
 }
 
 /// Encodes a result. A result that is not a field becomes a failure.

@@ -1,7 +1,8 @@
 //! The unordered map of an executor. One thread supplies the calls and reads their outcomes, but
 //! any thread may withdraw a call.
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bts_client::Field;
@@ -15,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use crate::call::{Call, Runtime};
 use crate::convert::Seconds;
 use crate::map::CHUNK;
+use crate::mutex::lock;
 use crate::outcome::item;
 
 /// The timeout of `withdraw` and `has_begun`.
@@ -29,22 +31,34 @@ pub(crate) struct Feed {
     /// `None` once the feed is closed.
     map: Arc<Mutex<Option<tasks::Map<Field>>>>,
     woken: Arc<Notify>,
+    pub(crate) loans: Loans,
 }
+
+/// The parts that the children of a feed's own worker may borrow, by their names. A loan ends when
+/// Python drops its [`Part`].
+#[derive(Clone, Default)]
+pub(crate) struct Loans(Arc<std::sync::Mutex<HashMap<String, Weak<tasks::Part>>>>);
 
 /// A part of a pickled call. A part that many calls share is copied and hashed only once.
 #[pyclass(frozen, module = "bts._native")]
-pub(crate) struct Part(tasks::Part);
+pub(crate) struct Part(Arc<tasks::Part>);
 
 #[pymethods]
 impl Part {
     #[new]
     fn new(py: Python<'_>, bytes: PyBackedBytes) -> Self {
-        let new = || Self(tasks::Part::new(bytes.to_vec()));
+        let new = || Self(Arc::new(tasks::Part::new(bytes.to_vec())));
         if bytes.len() < SLOW_BYTES {
             new()
         } else {
             py.detach(new)
         }
+    }
+}
+
+impl Loans {
+    pub(crate) fn get(&self, name: &str) -> Option<Arc<tasks::Part>> {
+        lock(&self.0).get(name)?.upgrade()
     }
 }
 
@@ -59,6 +73,7 @@ impl Feed {
             inputs,
             map: Arc::new(Some(map).into()),
             woken: Arc::default(),
+            loans: Loans::default(),
         })
     }
 
@@ -76,10 +91,17 @@ impl Feed {
     fn send(&self, calls: Vec<(Vec<Bound<'_, Part>>, Option<u64>)>) -> Vec<u64> {
         let send = |(parts, series): (Vec<Bound<'_, Part>>, Option<u64>)| {
             let batching = series.map_or(Batching::Alone, Batching::Series);
-            let parts = parts.iter().map(|part| part.get().0.clone());
+            let parts = parts.iter().map(|part| tasks::Part::clone(&part.get().0));
             self.inputs.send_parts(parts.collect(), batching)
         };
         calls.into_iter().map(send).collect()
+    }
+
+    /// Lets the children of this feed's own worker borrow a part under this name.
+    fn lend(&self, name: String, part: &Part) {
+        let mut loans = lock(&self.loans.0);
+        loans.retain(|_, part| part.strong_count() > 0);
+        loans.insert(name, Arc::downgrade(&part.0));
     }
 
     /// Waits for outcomes, for `wake`, for the timeout `time`, or, if the caller `has_calls`, until

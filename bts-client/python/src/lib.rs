@@ -34,8 +34,8 @@ mod _native {
     use super::{
         call::{Call, Runtime, Stream, Wakeups},
         child::{
-            Guard, pack_declined, pack_failure, pack_log, pack_outdated, pack_report, pack_result,
-            unpack_request,
+            Guard, pack_borrow, pack_declined, pack_failure, pack_log, pack_outdated, pack_report,
+            pack_result, unpack_request,
         },
         claim::Claim,
         client::Client,
@@ -61,7 +61,7 @@ mod _native {
 #[pyfunction]
 fn command(py: Python<'_>, python: OsString, arguments: Vec<OsString>) -> u8 {
     bts_command::set_command(python, &["-m", "bts"]);
-    // `bts/__main__.py` runs this command.
+    // `_bts_command.py` runs this command.
     let worker = bts_command::ExternalCommand {
         name: "worker",
         about: "Run the calls of Python's bts.Executor and of joblib",

@@ -19,6 +19,7 @@ use tokio::task::JoinHandle;
 use crate::call::{Call, Runtime};
 use crate::child::{self, Answer, Child, SpawnedChild};
 use crate::errors::Failure;
+use crate::feed::Loans;
 use crate::mutex::lock;
 use crate::records::Worked;
 
@@ -70,6 +71,7 @@ struct Pool {
     events: mpsc::UnboundedSender<Result<Event, Failure>>,
     stopper: Stopper,
     calls_max: usize,
+    loans: Loans,
     sentinel: Sentinel,
     /// Why the pool has stopped the worker.
     failure: Mutex<Option<Failure>>,
@@ -106,6 +108,7 @@ impl Worker {
         worker: tasks::Worker<Field, Field>,
         slots: usize,
         calls_max: usize,
+        loans: Loans,
     ) -> Self {
         let (sender, events) = mpsc::unbounded_channel();
         let stopper = worker.stopper();
@@ -113,6 +116,7 @@ impl Worker {
             events: sender,
             stopper: stopper.clone(),
             calls_max,
+            loans,
             sentinel: Sentinel::new(),
             failure: Mutex::default(),
         });
@@ -353,7 +357,7 @@ impl Slot {
             return Err(FailedStart::Died("could not be created".into()));
         };
         self.has_process = birth.process.is_some();
-        let child = Child::new(birth)
+        let child = Child::new(birth, self.pool.loans.clone())
             .map_err(|error| FailedStart::Died(format!("has no socket: {error}")))?;
         let Err(message) = self.child.insert(child).ready().await else {
             return Ok(());

@@ -153,7 +153,10 @@ impl Queue {
         let calls_max = options.get("calls_max")?.unwrap_or(usize::MAX).max(1);
         options.finish()?;
         let worker = working.apply(worker);
-        Ok(Worker::start(runtime, client, worker, slots, calls_max))
+        let loans = only_for.map(|feed| feed.loans.clone()).unwrap_or_default();
+        Ok(Worker::start(
+            runtime, client, worker, slots, calls_max, loans,
+        ))
     }
 
     fn results(&self, follow: bool) -> Call {

@@ -14,6 +14,7 @@ import socket
 import subprocess
 import sys
 import time
+import tracemalloc
 import weakref
 from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
@@ -23,7 +24,7 @@ import pytest
 from conftest import eventually
 
 import bts
-from bts import _child, _pickles
+from bts import _child, _dispatcher, _pickles
 
 # Workers cannot import this file.
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -147,6 +148,48 @@ def test_copies_share_equal_bytes_in_memory_and_in_the_cluster(plain_parts):
     first, second = (series.dumps(copy) for copy in copies[:2])
     assert len(large_parts(first)) == 2 and list(map(id, large_parts(first))) == list(map(id, large_parts(second)))
     assert second.new_bytes < 1000 and b'"function": "print"' in first.parts[0]
+
+
+@pytest.mark.parametrize("way", ["submit", "map", "joblib"])
+def test_unchanged_array_is_copied_and_sent_once_and_each_call_gets_its_current_values(config, monkeypatch, way):
+    import joblib
+    import numpy
+
+    import bts.joblib
+
+    def spoil(array):
+        """Also return the length of the task, which `_pickles.run` has received."""
+        frame, total = sys._getframe(), array.sum()
+        while frame.f_code is not _pickles.run.__code__:
+            frame = frame.f_back
+        array += 1
+        return total, len(frame.f_locals["task"])
+
+    def run():
+        if way == "joblib":
+            return executor(joblib.delayed(spoil)(array) for _ in range(3))
+        return list(executor.map(spoil, [array] * 3)) if way == "map" else [executor.submit(spoil, array).result() for _ in range(3)]
+
+    array, hashed, new_part = numpy.zeros(100_000), [], _pickles._native.Part
+    monkeypatch.setattr(_pickles._native, "Part", lambda data: hashed.append(len(data)) or new_part(data))
+    monkeypatch.setattr(_dispatcher, "_KEEP_TIME", math.inf)
+    with joblib.Parallel(n_jobs=2, backend="bts") if way == "joblib" else bts.Executor(1) as executor:
+        outcomes = run()
+        array[54_321] = 7
+        outcomes += run() + run()
+    assert [total for total, _ in outcomes] == [0] * 3 + [7] * 6
+    assert hashed.count(array.nbytes) == sum(length > array.nbytes for _, length in outcomes) == 2
+
+
+def test_pickling_an_unchanged_array_again_allocates_no_copy():
+    calls, data = _pickles.Calls(None, (), False), bytearray(1_000_000)
+    for _ in range(2):
+        tracemalloc.start()
+        calls.dumps((print, (data,), {}))
+        calls.dumps((calls.copier(print).copy((data,), {}), (), {}))
+        _, peak = tracemalloc.get_traced_memory()
+        tracemalloc.stop()
+    assert peak < len(data) / 2
 
 
 def test_map_batches_short_calls_and_gives_each_its_own_id(config, caplog):
