@@ -1,12 +1,14 @@
 """Formats tables and numbers like docs/performance.md."""
 
+from collections.abc import Iterable, Sequence
 
-def table(header, rows):
+
+def table(header: Sequence[str], rows: Iterable[Iterable[object]]) -> str:
     rule = "|---" * len(header) + "|"
     return "\n".join([line(header), rule, *map(line, rows)])
 
 
-def number(value):
+def number(value: float) -> str:
     """Round to two significant digits, because runs differ by more than the third one."""
     rounded = float(f"{value:.2g}")
     if rounded >= 10:
@@ -14,5 +16,5 @@ def number(value):
     return f"{rounded:#.2g}"
 
 
-def line(cells):
+def line(cells: Iterable[object]) -> str:
     return "| " + " | ".join(map(str, cells)) + " |"

@@ -14,8 +14,8 @@ import sys
 import time
 from pathlib import Path
 
-from processes import Processes
-from wide_area import Link, Network, address, on
+from processes import Processes, peak_bytes_of
+from wide_area import Link, Network, address, isolate, on
 
 MIB = 1 << 20
 SINK = "import socket; s = socket.create_server(('', 9)); print(flush=True); c, _ = s.accept()\nwhile c.recv(1 << 20): pass"
@@ -122,8 +122,7 @@ def pipeline(network, count):
 
 
 def peak_memory(replicas):
-    statuses = (Path(f"/proc/{replica.pid}/status").read_text() for replica in replicas)
-    return max(int(re.search(r"VmHWM:\s*(\d+)", status)[1]) for status in statuses) / 1024
+    return max(peak_bytes_of(replica.pid) for replica in replicas) / MIB
 
 
 CASES = {
@@ -144,11 +143,7 @@ def main():
     parser.add_argument("--rounds", type=int, default=5, help="print the medians of this many runs")
     parser.add_argument("--mebibytes", type=int, default=256, help="the size of the file")
     arguments = parser.parse_args()
-    if os.getpid() != 1:
-        # All processes and networks end with this program.
-        isolated = "unshare --mount --net --pid --fork --kill-child --mount-proc".split()
-        os.execvp("unshare", [*isolated, sys.executable, "-B", *sys.argv])
-    subprocess.run("mount -t tmpfs none /run && ip link set lo up", shell=True, check=True)
+    isolate()
     for name in filter(re.compile(arguments.only).search, CASES):
         rounds = [[CASES[name](it.resolve(), arguments.mebibytes * MIB) for it in arguments.programs] for _ in range(arguments.rounds)]
         for programs, runs in zip(arguments.programs, zip(*rounds)):

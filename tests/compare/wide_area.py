@@ -8,6 +8,7 @@ import os
 import select
 import struct
 import subprocess
+import sys
 import threading
 import time
 
@@ -22,10 +23,10 @@ HEADER = 10
 class Link:
     """One direction of a host's link, with a queue that drops what does not fit."""
 
-    def __init__(self, megabits=MEGABITS):
+    def __init__(self, megabits: float = MEGABITS) -> None:
         self.megabits, self.free_at = megabits, 0.0
 
-    def carry(self, now, size):
+    def carry(self, now: float, size: int) -> float | None:
         """Return when a packet has passed, or None if it is lost."""
         if not self.megabits or self.free_at > now + QUEUE_SECONDS:
             return None
@@ -34,41 +35,47 @@ class Link:
 
 
 class Network:
-    def __init__(self, hosts):
-        self.uplinks = [Link() for _ in range(hosts)]
-        self.downlinks = [Link() for _ in range(hosts)]
+    def __init__(self, hosts: int, delay: float = DELAY, megabits: float = MEGABITS) -> None:
+        self.delay = delay
+        self.uplinks = [Link(megabits) for _ in range(hosts)]
+        self.downlinks = [Link(megabits) for _ in range(hosts)]
+        # Lamport clocks: the longest chain of packets that has reached each host.
+        self.hops = [0] * hosts
         # Both by source and destination. A throttle holds up only large packets, so that votes pass.
-        self.bytes, self.throttles = collections.Counter(), {}
+        self.bytes = collections.Counter[tuple[int, int]]()
+        self.throttles: dict[tuple[int, int], Link] = {}
         self._devices = [_add_host(host) for host in range(hosts)]
         self._is_open = True
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
-    def close(self):
+    def close(self) -> None:
         self._is_open = False
         self._thread.join()
         for host, device in enumerate(self._devices):
             os.close(device)
             _ip(f"netns delete host{host}")
 
-    def _run(self):
-        under_way, numbers = [], itertools.count()
+    def _run(self) -> None:
+        under_way: list[tuple[float, int, Link | None, int, bytes, int]] = []
+        numbers = itertools.count()
         while self._is_open:
             wait = max(0.001, under_way[0][0] - time.monotonic()) if under_way else 0.1
             for device in select.select(self._devices, [], [], wait)[0]:
                 packet = os.read(device, 1 << 17)
                 source, destination = self._devices.index(device), packet[HEADER + 19] - 1
                 if packet[HEADER] >> 4 == 4 and (sent := self._send(source, destination, _size(packet))):
-                    heapq.heappush(under_way, (sent + DELAY, next(numbers), self.downlinks[destination], destination, packet))
+                    heapq.heappush(under_way, (sent + self.delay, next(numbers), self.downlinks[destination], destination, packet, self.hops[source] + 1))
             now = time.monotonic()
             while under_way and under_way[0][0] <= now:
-                at, number, downlink, destination, packet = heapq.heappop(under_way)
+                at, number, downlink, destination, packet, hops = heapq.heappop(under_way)
                 if downlink is None:
+                    self.hops[destination] = max(self.hops[destination], hops)
                     os.write(self._devices[destination], packet)
                 elif arrived := downlink.carry(at, _size(packet)):
-                    heapq.heappush(under_way, (arrived, number, None, destination, packet))
+                    heapq.heappush(under_way, (arrived, number, None, destination, packet, hops))
 
-    def _send(self, source, destination, size):
+    def _send(self, source: int, destination: int, size: int) -> float | None:
         sent = self.uplinks[source].carry(time.monotonic(), size)
         if not sent:
             return None
@@ -77,16 +84,24 @@ class Network:
         return throttle.carry(sent, size) if throttle and size > 1000 else sent
 
 
-def address(host):
+def isolate() -> None:
+    """Restart this program in namespaces of its own, so that all its processes and networks end with it."""
+    if os.getpid() != 1:
+        options = "--mount --net --pid --fork --kill-child --mount-proc".split() + ["--map-root-user"] * (os.geteuid() != 0)
+        os.execvp("unshare", ["unshare", *options, sys.executable, "-B", *sys.argv])
+    subprocess.run("mount -t tmpfs none /run && ip link set lo up", shell=True, check=True)
+
+
+def address(host: int) -> str:
     return f"10.0.0.{host + 1}"
 
 
-def on(host):
+def on(host: int) -> tuple[str, ...]:
     """Return the words that run a command on a host."""
     return "ip", "netns", "exec", f"host{host}"
 
 
-def _add_host(host):
+def _add_host(host: int) -> int:
     device = os.open("/dev/net/tun", os.O_RDWR)
     fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH", b"wan", TUN_WITH_VNET_HEADER))
     fcntl.ioctl(device, TUNSETOFFLOAD, CHECKSUM_TSO_USO)
@@ -97,7 +112,7 @@ def _add_host(host):
     return device
 
 
-def _size(packet):
+def _size(packet: bytes) -> int:
     """Return the bytes on a real link, where each segment has its own headers."""
     size = len(packet) - HEADER
     _, is_joined, _, segment = struct.unpack_from("BBHH", packet)
@@ -105,5 +120,5 @@ def _size(packet):
     return size + (size - headers - 1) // segment * headers if is_joined else size
 
 
-def _ip(command):
+def _ip(command: str) -> None:
     subprocess.run(["ip", *command.split()], check=True)
