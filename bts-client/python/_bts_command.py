@@ -1,6 +1,7 @@
 """The entry point of the bundled `bts` command. It is outside the package `bts`, whose import costs far more than most commands."""
 
 import _signal  # type: ignore[import-not-found, unused-ignore]
+import os
 import sys
 from importlib.machinery import ExtensionFileLoader, PathFinder
 
@@ -15,8 +16,9 @@ def main() -> None:
     # `bts` handles Ctrl-C itself. The module `signal` would import `enum`.
     _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
     if _NATIVE not in sys.modules:
-        spec = PathFinder.find_spec(_NATIVE, [f"{__file__.rpartition('/')[0]}/bts"])
+        spec = PathFinder.find_spec(_NATIVE, [os.path.join(os.path.dirname(__file__), "bts")])
         assert spec and isinstance(spec.loader, ExtensionFileLoader), "the package bts is installed beside this module"
         sys.modules[_NATIVE] = spec.loader.create_module(spec)
         spec.loader.exec_module(sys.modules[_NATIVE])
-    sys.exit(sys.modules[_NATIVE].command(sys.executable, ["bts", *sys.argv[1:]]))
+    # Python has nothing to flush or to close, and its finalization would take milliseconds.
+    os._exit(sys.modules[_NATIVE].command(sys.executable, ["bts", *sys.argv[1:]]))

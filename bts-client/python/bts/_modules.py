@@ -16,7 +16,7 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-import cloudpickle  # type: ignore[import-untyped, unused-ignore]
+import cloudpickle  # type: ignore[import-untyped, import-not-found, unused-ignore]
 
 from . import _child
 from ._child import Declined, Outdated

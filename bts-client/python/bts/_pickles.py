@@ -24,7 +24,7 @@ from enum import Enum
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
-import cloudpickle  # type: ignore[import-untyped, unused-ignore]
+import cloudpickle  # type: ignore[import-untyped, import-not-found, unused-ignore]
 
 from . import _memmaps, _modules, _native
 from ._child import Declined, Stopped, traceback_of
