@@ -31,6 +31,17 @@ const CONCURRENT_WRITES: usize = 128;
 const CONCURRENT_TAKES: usize = 16;
 /// The same while all tuples have been small, so that each reservation is full.
 const CONCURRENT_SMALL_TAKES: usize = 2 * RESERVED_AT_ONCE_MAX;
+/// A listing decodes this many tuples concurrently, unless their files exceed this size.
+const DECODED_AHEAD: usize = 32;
+const DECODED_AHEAD_BYTES_MAX: u64 = 1 << 20;
+
+/// A listed tuple, before the reader asks for it.
+enum Ahead {
+    /// `None` if the tuple is skipped.
+    Decoded(Option<FoundVersion>),
+    /// The tuple is large or damaged.
+    Postponed(FoundVersion),
+}
 
 impl<M: Mode> Space<M> {
     /// Writes many tuples, much faster than sequential writes. Returns the ids in the order of the
@@ -204,16 +215,10 @@ impl<M: Mode> Space<M> {
     /// Dropping the future has no effect.
     pub async fn rd_all<Q: Query>(&self, query: Q) -> Result<Vec<Q::Found>, Error> {
         calls::run(async {
-            let (template, mut found, mut size) = (query.template(), Vec::new(), 0);
-            let mut all = pin!(
-                self.entries
-                    .list_including_partial(self.encode_template(&template)?)
-            );
-            while let Some(stored) = all.try_next().await? {
+            let (mut found, mut size) = (Vec::new(), 0);
+            let mut all = Box::pin(self.list_and_decode(query.template()));
+            while let Some(next) = all.try_next().await? {
                 calls::note_progress();
-                let Some(next) = self.decode_listed(stored, &template).await? else {
-                    continue;
-                };
                 size += large_bytes(&next.tuple);
                 if size > self.size_limit() {
                     let reason =
@@ -225,9 +230,6 @@ impl<M: Mode> Space<M> {
                     });
                 }
                 found.push(next);
-            }
-            if found.is_empty() {
-                self.check_not_overlooked().await?;
             }
             found.into_iter().map(read::<Q>).collect()
         })
@@ -413,7 +415,6 @@ impl<M: Mode> Space<M> {
         let listed = self
             .encode_template(&template)
             .map(|stored| self.entries.list_including_partial(stored));
-        let shared = Arc::new((self.clone(), template));
         let space = self.clone();
         let unless_overlooked = async move {
             let mut listed = Box::pin(listed?.peekable());
@@ -422,12 +423,34 @@ impl<M: Mode> Space<M> {
             }
             Ok::<_, Error>(listed)
         };
-        unless_overlooked
-            .try_flatten_stream()
-            .try_filter_map(move |found| {
-                let shared = Arc::clone(&shared);
-                async move { shared.0.decode_listed(found, &shared.1).await }
-            })
+        let modest = self.with_size_limit(self.size_limit().min(DECODED_AHEAD_BYTES_MAX));
+        let modest = Arc::new((modest, template.clone()));
+        let decode_ahead = move |found: FoundVersion| {
+            let modest = Arc::clone(&modest);
+            async move {
+                let (space, template) = &*modest;
+                if space.encoding.leaves_unchanged(&found.tuple) {
+                    return Ok(Ahead::Decoded(Some(found)));
+                }
+                match Box::pin(space.decode_listed(found.clone(), template)).await {
+                    Err(Error::Unreadable { .. }) => Ok(Ahead::Postponed(found)),
+                    decoded => decoded.map(Ahead::Decoded),
+                }
+            }
+        };
+        let whole = Arc::new((self.clone(), template));
+        let finish = move |ahead| {
+            let whole = Arc::clone(&whole);
+            async move {
+                match ahead {
+                    Ahead::Decoded(decoded) => Ok(decoded),
+                    Ahead::Postponed(found) => whole.0.decode_listed(found, &whole.1).await,
+                }
+            }
+        };
+        let listed = unless_overlooked.try_flatten_stream();
+        let ahead = listed.map_ok(decode_ahead).try_buffered(DECODED_AHEAD);
+        ahead.try_filter_map(finish)
     }
 }
 

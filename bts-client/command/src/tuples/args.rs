@@ -19,7 +19,7 @@ use crate::writing::Writing;
 pub(crate) enum TupleCommand {
     /// Write tuples
     Out {
-        /// The tuples to write
+        /// The tuples to write, one after the other. `bts load` is faster for many
         #[arg(required = true, value_name = "TUPLE", value_parser = tuple)]
         tuples: Vec<Tuple>,
         /// Append the bytes of a file of any size to each tuple, as its last field (- is stdin)
