@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::disk::{Searched, check_count, hash_of_file, metadata_of, select};
 use super::outputs::{Content, EqualFileOwner, OutputTree, Overwrite, Saver};
+use super::scan::Listing;
 use super::shared_scans::SharedScans;
 use crate::error::Error;
 use crate::runtime::host;
@@ -70,9 +71,6 @@ pub(crate) struct ResultDirectory {
     /// The files that describe the task.
     pub(crate) description: Vec<(&'static str, Vec<u8>)>,
 }
-
-/// The files to upload, each with whether all tasks share the file.
-pub(crate) type Listing = BTreeMap<FileName, (Metadata, bool)>;
 
 impl Files {
     /// Sends this file or directory with each task. If the name has no placeholder, the file is
@@ -329,7 +327,10 @@ impl Files {
             let hash = hash_of_file(&path).map_err(Error::file("read", &path))?;
             Ok::<_, Error>((name, hash))
         };
-        let sent = self.list(input)?.into_keys().map(hash);
+        let sent = self
+            .list_besides(self.list_shared()?, input)?
+            .into_keys()
+            .map(hash);
         let sent: BTreeMap<_, _> = sent.collect::<Result<_, _>>()?;
         let mut returned = BTreeMap::new();
         for Return { pattern, need } in self.returns(input)? {
@@ -345,28 +346,40 @@ impl Files {
     /// Returns the input files of the largest task for these inputs. Fails if a shared or per-task
     /// input file is missing. Blocks.
     pub(crate) fn list_largest(&self, inputs: &[Field]) -> Result<Listing, Error> {
-        let mut shared = Listing::new();
-        for template in self.sent.iter().filter(|name| name.is_fixed()) {
-            self.add_to_listing(&mut shared, template, &false.into())?;
-        }
+        let shared = self.list_shared()?;
         let mut largest = shared.clone();
         for input in inputs {
-            let mut listing = shared.clone();
-            for template in self.sent.iter().filter(|name| !name.is_fixed()) {
-                self.add_to_listing(&mut listing, template, input)?;
-            }
+            let listing = self.list_besides(shared.clone(), input)?;
             largest = std::cmp::max_by_key(largest, listing, bytes_of);
         }
         Ok(largest)
     }
 
-    /// Lists the input files of the task for this input. Blocks.
-    pub(crate) fn list(&self, input: &Field) -> Result<Listing, Error> {
-        let mut listing = Listing::new();
-        for template in &self.sent {
-            self.add_to_listing(&mut listing, template, input)?;
+    /// Returns the paths that all tasks send.
+    pub(crate) fn shared_paths(&self) -> Result<Vec<PathBuf>, Error> {
+        let names = self.inputs(&false.into(), TextTemplate::is_fixed)?;
+        Ok(names.iter().map(|name| self.path_of(name)).collect())
+    }
+
+    /// Lists the input files that all tasks share. Blocks.
+    pub(crate) fn list_shared(&self) -> Result<Listing, Error> {
+        let mut shared = Listing::new();
+        for template in self.sent.iter().filter(|name| name.is_fixed()) {
+            self.add_to_listing(&mut shared, template, &false.into())?;
         }
-        Ok(listing)
+        Ok(shared)
+    }
+
+    /// Adds the other input files of the task for this input to the shared ones. Blocks.
+    pub(crate) fn list_besides(
+        &self,
+        mut shared: Listing,
+        input: &Field,
+    ) -> Result<Listing, Error> {
+        for template in self.sent.iter().filter(|name| !name.is_fixed()) {
+            self.add_to_listing(&mut shared, template, input)?;
+        }
+        Ok(shared)
     }
 
     fn add_to_listing(
@@ -379,7 +392,9 @@ impl Files {
         let path = self.directory.join(name.as_path());
         for file in self.select(&name.into(), Need::Required)? {
             let metadata = metadata_of(&self.directory.join(file.as_path()))?;
-            listing.insert(file, (metadata, template.is_fixed()));
+            listing
+                .entry(file)
+                .or_insert((metadata, template.is_fixed()));
         }
         check_count(listing.len()).map_err(Error::file("send", &path))
     }

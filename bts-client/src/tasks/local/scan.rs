@@ -1,6 +1,7 @@
 //! Hashes local files for their upload, and joins the small ones into
 //! [packs](crate::tasks::record::manifest_entry). These functions block.
 
+use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::sync::Arc;
 
@@ -17,6 +18,8 @@ use crate::tasks::record::names::FileName;
 /// Fewer small files are stored alone, which every release can read.
 const PACKED_FILES_MIN: usize = 4;
 
+/// The files to upload, each with whether all tasks share the file.
+pub(crate) type Listing = BTreeMap<FileName, (Metadata, bool)>;
 /// The files that one stored file will hold.
 pub(crate) type Group = Vec<(FileName, Metadata)>;
 

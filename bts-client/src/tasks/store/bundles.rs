@@ -15,8 +15,8 @@ use crate::large::{self, Upload, transfer};
 use crate::space::SIZE_LIMIT;
 use crate::tasks::local::code::Code;
 use crate::tasks::local::disk::read_attributes;
-use crate::tasks::local::files::{Files, Listing, bytes_of};
-use crate::tasks::local::scan::{self, Group, Scanned, sources_of};
+use crate::tasks::local::files::{Files, bytes_of};
+use crate::tasks::local::scan::{self, Group, Listing, Scanned, sources_of};
 use crate::tasks::local::stamp::Stamp;
 use crate::tasks::record::bundle::{Bundle, Manifest};
 use crate::tasks::record::names::{FileName, Return};
@@ -186,8 +186,12 @@ impl Queue {
         if self.files.sent.is_empty() {
             return Ok(Listing::new());
         }
+        let paths = self.files.shared_paths()?;
+        let listing = self.on_disk(Files::list_shared);
+        let shared = self.files.shared.get_or_list(paths, listing).await?;
         let input = input.clone();
-        self.on_disk(move |files| files.list(&input)).await
+        self.on_disk(move |files| files.list_besides(shared, &input))
+            .await
     }
 
     /// Checks the total size of the files. The error names the largest file.
