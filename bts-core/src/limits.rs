@@ -65,6 +65,9 @@ pub const JOURNAL_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of undelivered events that a watch remembers for each replica. Also limits the
 /// delivered events that the watch remembers until slower replicas have reported them.
 pub const WATCH_EVENTS_MAX: usize = 128 * 1024;
+/// A page of a listing whose contents have at most this many bytes is never summarized (R-4.6b).
+/// Summaries would save little, and may cost a round trip.
+pub const SMALL_PAGE_BYTES: usize = 2 * 1024;
 /// Maximum number of versions in a page of a listing, and of events in a page of a journal.
 pub const PAGE_ENTRIES_MAX: usize = 256;
 /// Ratio of the maximum number of groups in a page of a count to the maximum number of versions in

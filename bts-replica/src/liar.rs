@@ -116,6 +116,7 @@ fn hide_data(reply: &mut ReplyBody) {
         ReplyBody::Found { candidates, .. } | ReplyBody::Page { candidates, .. } => {
             candidates.clear();
         }
+        ReplyBody::Summaries { summaries, .. } => summaries.clear(),
         ReplyBody::Counts(page) => page.groups.clear(),
         ReplyBody::Spaces(page) => page.spaces.clear(),
         ReplyBody::Current(version) => *version = None,

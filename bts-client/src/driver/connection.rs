@@ -39,6 +39,10 @@ const BATCH_BYTES: usize = 64 << 10;
 /// Each reply counts as at least this many bytes of a batch, because small replies grow when they
 /// are decoded.
 const REPLY_BYTES_MIN: usize = 1 << 10;
+/// The driver learns that a reply of at least this length is incomplete.
+const LONG_REPLY_BYTES: usize = 2 << 10;
+/// The time between two such reports.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An event for the driver.
 #[derive(Debug)]
@@ -47,6 +51,8 @@ pub(crate) enum Event {
     Connected(ReplicaId, Writer),
     /// Replies that arrived together.
     Replies(ReplicaId, Vec<Reply>),
+    /// A long reply has begun to arrive, and is still incomplete.
+    Receiving(ReplicaId),
     /// A replica reported a pause.
     Paused,
     /// The connection ended, or could not be made.
@@ -347,6 +353,7 @@ impl Connection {
         self.table.set_state(self.replica, LinkState::Connected);
         let connected = Event::Connected(self.replica, writer);
         self.events.send(connected).await.ok()?;
+        let mut report_at = Instant::now();
         loop {
             let mut replies = Vec::new();
             let arrived = decode_arrived(&mut reader, &mut replies, &self.table.received_bytes);
@@ -359,7 +366,19 @@ impl Connection {
                 Ok(Decoded::All) => {}
                 Err(why) => return Some(why),
             }
-            match reader.more().await {
+            let more = if reader.begun_bytes() >= Some(LONG_REPLY_BYTES) {
+                if Instant::now() >= report_at {
+                    report_at = Instant::now() + PROGRESS_INTERVAL;
+                    let receiving = Event::Receiving(self.replica);
+                    self.events.send(receiving).await.ok()?;
+                }
+                // The reply also counts as arriving while QUIC repeats lost packets.
+                let more = timeout(PROGRESS_INTERVAL, reader.more()).await;
+                more.unwrap_or(Ok(true))
+            } else {
+                reader.more().await
+            };
+            match more {
                 Ok(true) => {}
                 Ok(false) => return Some("the replica closed it".into()),
                 Err(error) => return Some(error.to_string()),

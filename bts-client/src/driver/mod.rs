@@ -272,6 +272,7 @@ impl Driver {
                     self.input(Input::Reply(replica, reply));
                 }
             }
+            Event::Receiving(replica) => self.input(Input::Receiving(replica)),
             Event::Paused => self.on_paused(),
             Event::Disconnected(replica) => {
                 if self.writers.remove(&replica).is_some() {

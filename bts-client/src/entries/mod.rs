@@ -6,6 +6,7 @@
 #[cfg_attr(not(feature = "tasks"), expect(dead_code))]
 pub(crate) mod awaited;
 pub(crate) mod count;
+pub(crate) mod fields;
 pub(crate) mod lease;
 pub(crate) mod page;
 pub(crate) mod removal;
@@ -39,6 +40,7 @@ use crate::runtime::calls::{self, CallState};
 use crate::runtime::clock::uptime;
 use crate::template::Template;
 use crate::tuple::Tuple;
+use fields::Fields;
 
 /// How long a call whose wait has failed may take to undo its earlier steps.
 pub(crate) const UNDO_TIMEOUT: Duration = Duration::from_secs(2);
@@ -450,7 +452,7 @@ impl Entries {
         &self,
         template: Template,
     ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<> {
-        self.list_with(template, Partial::Confirm)
+        self.list_with(template, Partial::Confirm, Fields::All)
     }
 
     /// Like [`list`](Self::list), but never waits for free capacity: also returns partial entries,
@@ -460,18 +462,20 @@ impl Entries {
         &self,
         template: Template,
     ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<> {
-        self.list_with(template, Partial::Include)
+        self.list_with(template, Partial::Include, Fields::All)
     }
 
-    fn list_with(
+    /// The general form of [`list`](Self::list).
+    pub(crate) fn list_with(
         &self,
         template: Template,
         partial: Partial,
+        fields: Fields,
     ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<> {
         let (entries, placeholder) = (self.clone(), placeholder());
         let parts = parts_of(move |after| {
             let (entries, template) = (entries.clone(), template.clone());
-            async move { entries.list_part(template, after, partial).await }
+            async move { entries.list_part(template, after, partial, fields).await }
         });
         parts
             .map_ok(|part| stream::iter(part).map(Ok))
@@ -486,12 +490,9 @@ impl Entries {
         template: Template,
         after: Option<Digest>,
         if_partial: Partial,
+        fields: Fields,
     ) -> Result<(Vec<FoundVersion>, Option<Digest>), Error> {
-        let op = Op::List {
-            space: self.name.clone(),
-            template: template.clone(),
-            after,
-        };
+        let op = fields.listing(self.name.clone(), template.clone(), after);
         let ListedPart {
             mut found,
             partial,

@@ -10,9 +10,10 @@ use bts_core::template::{Pattern, Template};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt};
 
-use crate::entries::Entries;
+use crate::entries::fields::Fields;
 use crate::entries::page::{Cursor, Order, Page};
 use crate::entries::removal::{self, Removal};
+use crate::entries::{Entries, Partial};
 use crate::error::Error;
 use crate::tuple::Field;
 use crate::value::untyped;
@@ -90,7 +91,8 @@ pub(crate) async fn delete(entries: &Entries, prefix: &str) -> Result<Removal, E
         let stored = key::parse(&found.tuple).map(|(stored, _)| stored);
         ready(stored.is_some_and(|stored| key_name(&found.id, stored, prefix).is_some()))
     };
-    let listed = keys.list(template(KEY, prefix, Pattern::Exact(true.into())));
+    let with_value = template(KEY, prefix, Pattern::Exact(true.into()));
+    let listed = keys.list_with(with_value, Partial::Confirm, Fields::Names);
     let meant = listed.try_filter(is_meant);
     removal::total(meant.map_ok(|found| keys.remove_if_unused(found)).boxed()).await
 }
@@ -161,7 +163,7 @@ pub(super) fn template(namespace: &str, prefix: &str, has_value: Pattern) -> Tem
 }
 
 /// Returns the results of `describe` for the keys that have a value. `describe` also gets the stored
-/// name.
+/// name, but not the value.
 async fn list<T>(
     entries: &Entries,
     namespace: &str,
@@ -174,6 +176,6 @@ async fn list<T>(
     };
     let keys = entries.unrestricted(entries.name.keys());
     let with_value = template(namespace, prefix, Pattern::Exact(true.into()));
-    let listed = keys.list(with_value).try_filter_map(describe);
-    listed.try_collect().await
+    let listed = keys.list_with(with_value, Partial::Confirm, Fields::Names);
+    listed.try_filter_map(describe).try_collect().await
 }

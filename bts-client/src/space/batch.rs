@@ -17,6 +17,8 @@ use super::convert::{read, read_tuple};
 use super::encoding::Decoded;
 use super::take::Taken;
 use super::{Mode, Space, TupleId};
+use crate::entries::Partial;
+use crate::entries::fields::Fields;
 use crate::entries::removal::{self, Removal};
 use crate::error::Error;
 use crate::large::{Defect, large_bytes};
@@ -331,7 +333,13 @@ impl<M: Mode> Space<M> {
             }
             self.entries.remove_if_unused(found).await
         };
-        let listed = (self.entries).list_including_partial(stored.with_scope(Scope::Pending));
+        let fields = if self.encoding.is_sealed() {
+            Fields::All
+        } else {
+            Fields::Names
+        };
+        let stored = stored.with_scope(Scope::Pending);
+        let listed = self.entries.list_with(stored, Partial::Include, fields);
         removal::total(listed.map_ok(remove).boxed()).await
     }
 

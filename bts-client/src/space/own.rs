@@ -16,6 +16,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::Space;
 use super::claim::parent_for_claim_of;
 use crate::entries::Entries;
+use crate::entries::Partial;
+use crate::entries::fields::Fields;
 use crate::entries::removal;
 use crate::error::Error;
 use crate::large::reference::is_reference;
@@ -105,14 +107,19 @@ impl Space {
                 (found.tuple.0.first() == Some(&BINDING.into()) && parent_of(found).is_some())
                     || (spares_others && !concerns_only_signer(found))
             };
-            let tuples = remove_own(of(name.clone()), 0..=FIELDS_MAX, is_kept).await?;
+            let fields = if spares_others {
+                Fields::All
+            } else {
+                Fields::First(1)
+            };
+            let tuples = remove_own(of(name.clone()), 0..=FIELDS_MAX, fields, is_kept).await?;
             // The marker of a sealed space protects this client.
             let is_kept = |found: &FoundVersion| {
                 spares_others
                     || key::parse(&found.tuple)
                         .is_none_or(|(name, value)| value.is_none() || name.starts_with(key::OWNED))
             };
-            let keys = remove_own(of(name.keys()), 3..=3, is_kept).await?;
+            let keys = remove_own(of(name.keys()), 3..=3, Fields::Names, is_kept).await?;
             // A file is kept only for this client's own data, or for a claim by this client that
             // may still win. Otherwise another client could keep the file forever, by a swap.
             let keeps_file = |parent: &VersionId| {
@@ -129,7 +136,7 @@ impl Space {
                 })
             };
             let lengths = Anchor::FIELDS..=Anchor::FIELDS;
-            Ok(tuples + keys + remove_own(anchors, lengths, is_needed).await?)
+            Ok(tuples + keys + remove_own(anchors, lengths, Fields::Names, is_needed).await?)
         })
         .await
     }
@@ -140,14 +147,14 @@ impl Space {
 async fn remove_own(
     entries: Entries,
     lengths: RangeInclusive<usize>,
+    fields: Fields,
     mut is_kept: impl FnMut(&FoundVersion) -> bool,
 ) -> Result<u64, Error> {
     let entries = &entries;
     let list = |length| {
+        let template = Template::new(vec![Pattern::Any; length]).with_scope(Scope::All);
         entries
-            .list_including_partial(
-                Template::new(vec![Pattern::Any; length]).with_scope(Scope::All),
-            )
+            .list_with(template, Partial::Include, fields)
             .boxed()
     };
     let is_own = |found: &FoundVersion| {

@@ -58,6 +58,25 @@ async fn count_r46a_does_not_transfer_the_tuples() -> Tested {
 }
 
 #[tokio::test]
+async fn names_r46c_do_not_transfer_the_values() -> Tested {
+    let (_cluster, client, space) = alone().await?;
+    let value = "x".repeat(30_000);
+    let keys = Vec::from_iter((0..20).map(|number| space.key(&format!("k{number:02}"))));
+    try_join_all(keys.iter().map(|key| key.set(&value))).await?;
+    space
+        .out_all((0..20u64).map(|number| (number, &value)))
+        .await?;
+    let before = client.received_bytes();
+    let names = space.keys("k").await?;
+    assert_eq!((names.len(), &*names[7].name), (20, "k07"));
+    assert_eq!(space.remove_all(template![?u64, _]).await?.removed, 20);
+    let received = client.received_bytes() - before;
+    // The client fetches the values that a lagging replica does not confirm.
+    assert!(received < 20 * 30_000, "{received} bytes");
+    Ok(())
+}
+
+#[tokio::test]
 async fn awaited_results_share_waiters() -> Tested {
     const TASKS: u64 = 400;
     let (_cluster, client, space) = alone().await?;

@@ -25,7 +25,8 @@ pub(super) struct UnverifiedContent {
     /// The replica that sent the content. If the proof is invalid, only this replica is at fault,
     /// because the other replicas reported just the hash, which does not cover the proof.
     pub(super) from: ReplicaId,
-    /// The content with its proof. `None` for the replacement of this client's own swap.
+    /// The content with its proof. `None` for the replacement of this client's own swap, and for
+    /// an outline.
     proof: Option<Content>,
     /// The same content with the proofs of other replicas, in case the first proof is invalid.
     others: BTreeMap<ReplicaId, Content>,
@@ -58,12 +59,13 @@ impl UnverifiedContent {
         Some((hash, content))
     }
 
-    /// Returns the replacement of this client's own swap.
-    pub(super) fn of_replacement(author: PublicKey, replacement: &NewTuple) -> Self {
+    /// Returns a content that the client trusts without a proof: the replacement of its own swap,
+    /// or an outline on which `f+1` replicas agree.
+    pub(super) fn without_proof(author: PublicKey, content: &NewTuple) -> Self {
         Self {
             author,
-            tuple: replacement.tuple.clone(),
-            attributes: replacement.attributes.clone(),
+            tuple: content.tuple.clone(),
+            attributes: content.attributes.clone(),
             from: ReplicaId::default(),
             proof: None,
             others: BTreeMap::new(),

@@ -68,6 +68,8 @@ pub enum Input {
     /// The connection to a replica is down.
     Disconnected(ReplicaId),
     Reply(ReplicaId, Reply),
+    /// A long reply of this replica is arriving. The driver repeats this until it is complete.
+    Receiving(ReplicaId),
     /// The cluster has switched to this configuration. The caller has verified the transition, and
     /// has closed all connections.
     Reconfigured(Arc<Configuration>),
@@ -197,6 +199,7 @@ impl Client {
             Input::Connected(replica) => self.on_connected(now, replica, out),
             Input::Disconnected(replica) => self.shared.rtt.on_disconnected(replica),
             Input::Reply(from, reply) => self.on_reply(now, from, reply, out),
+            Input::Receiving(from) => self.shared.requests.on_receiving(from, now),
             Input::Reconfigured(next) => self.on_reconfigured(now, next, out),
             Input::Tick => {}
         }

@@ -98,6 +98,14 @@ pub enum Op {
         /// Where the previous part ended, or `None` for the first part.
         after: Option<Digest>,
     },
+    /// Like `List`, but the caller needs only the first `fields` fields of each tuple (R-4.6c). The
+    /// other fields of the result may be `false` instead of their values.
+    ListOutlines {
+        space: SpaceName,
+        template: Template,
+        after: Option<Digest>,
+        fields: u8,
+    },
     /// Like `List`, but returns only ids, in [`ListedPart::ids`] and [`ListedPart::changed`].
     ListIds {
         space: SpaceName,
@@ -203,6 +211,7 @@ impl Op {
             | Self::Reserve(Wanted { wait, .. }) => *wait,
             Self::Watch { .. } | Self::Turn { .. } => true,
             Self::List { .. }
+            | Self::ListOutlines { .. }
             | Self::ListIds { .. }
             | Self::Count { .. }
             | Self::Out { .. }
@@ -228,7 +237,7 @@ impl Op {
                 (TakeCallback::Swap(_), false) => "swapp",
             },
             Self::Reserve(_) => "reserve",
-            Self::List { .. } | Self::ListIds { .. } => "list",
+            Self::List { .. } | Self::ListOutlines { .. } | Self::ListIds { .. } => "list",
             Self::Count { .. } => "count",
             Self::Get { .. } => "get",
             Self::Turn { .. } => "turn",
@@ -278,6 +287,7 @@ impl Op {
             | Self::Take { template, .. }
             | Self::Reserve(Wanted { template, .. })
             | Self::List { template, .. }
+            | Self::ListOutlines { template, .. }
             | Self::ListIds { template, .. }
             | Self::Count { template, .. }
             | Self::Turn { template, .. }

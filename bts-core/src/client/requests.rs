@@ -1,6 +1,6 @@
 //! Retransmission of open requests. Because messages may be lost, the client resends a request
 //! until it is answered or no longer needed. A reply counts only if the client has asked its
-//! sender.
+//! sender. A request is not resent while its reply may still be arriving.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,6 +28,16 @@ pub(super) struct Requests {
     last_id: u64,
     operation_of: BTreeMap<RequestId, OperationId>,
     open: BTreeMap<(OperationId, RequestId), OpenRequest>,
+    inbound: BTreeMap<ReplicaId, Inbound>,
+}
+
+/// The progress of the replies of one replica, which arrive one after the other.
+#[derive(Clone, Copy, Debug, Default)]
+struct Inbound {
+    /// When a long reply was last seen to be arriving.
+    receiving_at: Time,
+    /// The latest time at which the client has sent a request that the replica has answered.
+    answered_until: Time,
 }
 
 /// The time at which a replica was asked, and the kind of the request.
@@ -55,6 +65,8 @@ struct OpenRequest {
     /// measurement. Otherwise a replica that always answers after the timer has fired would never
     /// be measured.
     sent_at: Time,
+    /// When the operation last asked for new answers.
+    asked_at: Time,
     /// See [`Asked::timeout`].
     timeout: Span,
     /// Replicas whose RTT is not measured, because they were asked later, or again.
@@ -89,6 +101,7 @@ impl Requests {
             timeout: Span::default(),
             stays_registered,
             sent_at: now,
+            asked_at: now,
             asked_later: ReplicaSet::default(),
             repeat: repeat_after(interval, now),
             interval,
@@ -111,6 +124,7 @@ impl Requests {
         if open.is_complete() {
             open.repeat = repeat_after(open.interval, now);
         }
+        open.asked_at = now;
         open.answered.remove(replica);
         open.postponed.remove(replica);
         Some((replica, request, body))
@@ -201,14 +215,36 @@ impl Requests {
             may_sync,
             timeout: open.timeout,
         };
+        let asked_at = open.asked_at;
+        let inbound = self.inbound.entry(replica).or_default();
+        inbound.answered_until = inbound.answered_until.max(asked_at);
         Some((operation, is_measured.then_some(asked)))
+    }
+
+    /// Records that a long reply is arriving.
+    pub(super) fn on_receiving(&mut self, replica: ReplicaId, now: Time) {
+        self.inbound.entry(replica).or_default().receiving_at = now;
+    }
+
+    /// Returns whether the reply of a replica to this request may be arriving.
+    pub(super) fn is_arriving(&self, request: RequestId, replica: ReplicaId, now: Time) -> bool {
+        let open = self.get(request);
+        open.is_some_and(|open| open.arriving_until(replica, &self.inbound, now).is_some())
+    }
+
+    /// If a reply to this operation may be arriving, returns when to check again.
+    pub(super) fn arriving_until(&self, operation: OperationId, now: Time) -> Option<Time> {
+        self.of(operation).rev().find_map(|(_, open)| {
+            let mut asked = open.bodies.keys();
+            asked.find_map(|replica| open.arriving_until(*replica, &self.inbound, now))
+        })
     }
 
     /// Returns the replicas that owe an operation a reply.
     pub(super) fn owed_to(&self, operation: OperationId) -> ReplicaSet {
         let awaited = self.of(operation).flat_map(|(_, open)| {
             let asked = open.bodies.keys().copied();
-            asked.filter(|to| !open.answered.contains(*to) && !open.postponed.contains(*to))
+            asked.filter(|to| open.is_owed_by(*to))
         });
         awaited.collect()
     }
@@ -216,9 +252,7 @@ impl Requests {
     /// Returns how many of the replicas that were asked have not answered, or 0 if the request is
     /// not open.
     pub(super) fn unanswered(&self, request: RequestId) -> usize {
-        let operation = self.operation_of(request);
-        let open = operation.and_then(|operation| self.open.get(&(operation, request)));
-        open.map_or(0, OpenRequest::unanswered)
+        self.get(request).map_or(0, OpenRequest::unanswered)
     }
 
     pub(super) fn close(&mut self, request: RequestId) {
@@ -273,9 +307,12 @@ impl Requests {
             if open.is_complete() || !open.repeat.fires(now, open.interval.max(timeout)) {
                 continue;
             }
+            let is_missing = |replica| {
+                let arriving = open.arriving_until(replica, &self.inbound, now);
+                !open.answered.contains(replica) && arriving.is_none()
+            };
+            repeated.extend(messages(*request, &open.bodies, is_missing));
             open.postponed = ReplicaSet::default();
-            let unanswered = |replica| !open.answered.contains(replica);
-            repeated.extend(messages(*request, &open.bodies, unanswered));
         }
         repeated
     }
@@ -286,11 +323,18 @@ impl Requests {
         waiting.map(|(_, open)| open.repeat.due_at()).min()
     }
 
-    fn of(&self, operation: OperationId) -> impl Iterator<Item = (RequestId, &OpenRequest)> {
+    fn of(
+        &self,
+        operation: OperationId,
+    ) -> impl DoubleEndedIterator<Item = (RequestId, &OpenRequest)> {
         let all = (operation, RequestId(0))..=(operation, RequestId(u64::MAX));
         self.open
             .range(all)
             .map(|((_, request), open)| (*request, open))
+    }
+
+    fn get(&self, request: RequestId) -> Option<&OpenRequest> {
+        self.open.get(&(self.operation_of(request)?, request))
     }
 
     fn get_mut(&mut self, request: RequestId) -> Option<&mut OpenRequest> {
@@ -300,6 +344,25 @@ impl Requests {
 }
 
 impl OpenRequest {
+    /// If the reply of a replica may be arriving, or may be queued behind one that is, returns when
+    /// this ends without a further report. If the replica has answered much later requests, it has
+    /// dropped or deferred this one.
+    fn arriving_until(
+        &self,
+        replica: ReplicaId,
+        inbound: &BTreeMap<ReplicaId, Inbound>,
+        now: Time,
+    ) -> Option<Time> {
+        let inbound = inbound.get(&replica).filter(|_| self.is_owed_by(replica))?;
+        let is_overtaken = inbound.answered_until >= self.asked_at + self.interval;
+        let until = inbound.receiving_at + self.interval;
+        (inbound.receiving_at > self.asked_at && !is_overtaken && now < until).then_some(until)
+    }
+
+    fn is_owed_by(&self, replica: ReplicaId) -> bool {
+        !self.answered.contains(replica) && !self.postponed.contains(replica)
+    }
+
     fn is_complete(&self) -> bool {
         self.unanswered() == 0
     }

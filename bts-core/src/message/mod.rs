@@ -12,6 +12,7 @@ mod hello;
 mod properties;
 mod report;
 mod spaces;
+mod summary;
 mod watch;
 
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,7 @@ pub use report::{
     NearLimit, Pause, PauseCause, PeerRefusal, Problem, Refuser, ReportedWaiter, StatusReport,
 };
 pub use spaces::{SpaceUsage, SpacesPage};
+pub use summary::{Outline, Summary};
 pub use watch::{Cursor, JournalChange, JournalEvent, JournalPage, Position, WatchRequest};
 
 /// A request of a client. The Hello of the connection names the session.
@@ -118,24 +120,41 @@ pub enum ClientBody {
         template: Template,
         after: Option<Digest>,
     },
+    /// Like `List`, but the replica replies `Summaries`, unless the page is small (R-4.6b). Needs
+    /// [`LIST_SUMMARIES_VERSION`] of the protocol.
+    ListSummaries {
+        space: SpaceName,
+        template: Template,
+        after: Option<Digest>,
+        /// Requests outlines with this many fields (R-4.6c).
+        outline_fields: Option<u8>,
+    },
 }
 
 /// The first version of the protocol that has [`ClientBody::ListIds`].
 pub const LIST_IDS_VERSION: u16 = 26;
+/// The first version of the protocol that has [`ClientBody::ListSummaries`].
+pub const LIST_SUMMARIES_VERSION: u16 = 27;
 
 impl ClientRequest {
     /// Returns the equivalent request for a replica with this version of the protocol, or `None` if
     /// the replica understands this request.
     pub fn downgraded_to(&self, version: u16) -> Option<Self> {
-        let ClientBody::ListIds {
-            space,
-            template,
-            after,
-        } = &self.body
-        else {
-            return None;
+        let (needed, space, template, after) = match &self.body {
+            ClientBody::ListIds {
+                space,
+                template,
+                after,
+            } => (LIST_IDS_VERSION, space, template, after),
+            ClientBody::ListSummaries {
+                space,
+                template,
+                after,
+                ..
+            } => (LIST_SUMMARIES_VERSION, space, template, after),
+            _ => return None,
         };
-        (version < LIST_IDS_VERSION).then(|| Self {
+        (version < needed).then(|| Self {
             body: ClientBody::List {
                 space: space.clone(),
                 template: template.clone(),
@@ -325,6 +344,11 @@ pub enum ReplyBody {
     NewEvents,
     Counts(CountPage),
     Spaces(SpacesPage),
+    /// Like `Page`, without the contents.
+    Summaries {
+        summaries: Vec<Summary>,
+        next: Option<Digest>,
+    },
 }
 
 /// A version that a replica reports as a match.
@@ -333,8 +357,8 @@ pub struct Candidate {
     pub id: VersionId,
     /// Hash of the content that matches.
     pub hash: ContentHash,
-    /// The full content. A replica sends the content in listings, and in reads that name this
-    /// replica in [`ReadRequest::full`], up to the size limit of a reply.
+    /// The full content. A replica sends the content in reply to `List`, and to reads that name
+    /// this replica in [`ReadRequest::full`], up to the size limit of a reply.
     pub full: Option<Disclosed<Content>>,
     pub status: VersionStatus,
 }

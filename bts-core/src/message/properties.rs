@@ -51,6 +51,7 @@ impl ClientBody {
         "count",
         "spaces",
         "list_ids",
+        "list_summaries",
     ];
 
     fn properties(&self) -> (&'static str, RequestEffect) {
@@ -73,6 +74,7 @@ impl ClientBody {
             Self::Count(_) => ("count", Transient),
             Self::Spaces { .. } => ("spaces", Transient),
             Self::ListIds { .. } => ("list_ids", Transient),
+            Self::ListSummaries { .. } => ("list_summaries", Transient),
         }
     }
 
@@ -113,6 +115,7 @@ impl ReplyBody {
             Self::NewEvents => ("new_events", AfterSync, Handler, false),
             Self::Counts(_) => ("counts", AfterSync, Handler, true),
             Self::Spaces(_) => ("spaces", AtOnce, Handler, true),
+            Self::Summaries { .. } => ("summaries", AfterSync, Handler, true),
         }
     }
 

@@ -50,7 +50,7 @@ pub use options::{Limits, Options};
 pub use outputs::{EntryAnchors, Event, Outputs, Principal, Timeliness};
 pub use report::Charges;
 
-use context::{Context, Deferred, Need, PageRequest};
+use context::{Context, Deferred, Need, PageForm, PageRequest};
 use expiry::Expiries;
 use kernel::{DecisionOrder, Kernel};
 use quota::accounts::Accounts;
@@ -437,7 +437,7 @@ impl Replica {
                 template,
                 after,
             } => {
-                let page = PageRequest::new(ctx, space, template, after);
+                let page = PageRequest::new(ctx, space, template, after, PageForm::Contents);
                 self.readers.on_list(ctx, from, request, page);
             }
             ClientBody::ListIds {
@@ -445,10 +445,17 @@ impl Replica {
                 template,
                 after,
             } => {
-                let page = PageRequest {
-                    omits_contents: true,
-                    ..PageRequest::new(ctx, space, template, after)
-                };
+                let page = PageRequest::new(ctx, space, template, after, PageForm::Ids);
+                self.readers.on_list(ctx, from, request, page);
+            }
+            ClientBody::ListSummaries {
+                space,
+                template,
+                after,
+                outline_fields,
+            } => {
+                let form = PageForm::Summaries(outline_fields);
+                let page = PageRequest::new(ctx, space, template, after, form);
                 self.readers.on_list(ctx, from, request, page);
             }
             ClientBody::Settle => collector::on_last_watermark(ctx, from, request),

@@ -87,6 +87,8 @@ pub struct Limits {
     pub scanned_entries: usize,
     /// Maximum number of versions in a page of a listing, or of events in a page of the journal.
     pub page_entries: usize,
+    /// Maximum number of bytes of contents that a page has although the client asks for summaries.
+    pub small_page_bytes: usize,
     /// Maximum number of contents that a reply lists for one version.
     pub contents_per_status: usize,
     /// Maximum number of bytes of contents in a reply. The last content may exceed the limit.
@@ -112,6 +114,7 @@ impl Default for Limits {
             index_chunk: limits::INDEX_CHUNK,
             scanned_entries: limits::SCAN_MAX,
             page_entries: limits::PAGE_ENTRIES_MAX,
+            small_page_bytes: limits::SMALL_PAGE_BYTES,
             contents_per_status: limits::CONTENTS_PER_STATUS_MAX,
             reply_bytes: limits::REPLY_BYTES_MAX,
             promised_bytes_per_replica: limits::PROMISED_BYTES_PER_REPLICA_MAX,

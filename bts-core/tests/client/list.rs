@@ -19,12 +19,19 @@ fn list(harness: &mut Harness, after: Option<Digest>) -> Vec<(u16, RequestId)> {
         space: space(),
         template: any(),
     });
-    harness.sent_where(|body| matches!(body, ClientBody::List { .. }))
+    harness.sent_where(is_listing)
+}
+
+fn is_listing(body: &ClientBody) -> bool {
+    matches!(
+        body,
+        ClientBody::List { .. } | ClientBody::ListSummaries { .. }
+    )
 }
 
 fn pages(harness: &mut Harness) -> Vec<(u16, RequestId, Option<Digest>)> {
     harness.sent_of(|body| match body {
-        ClientBody::List { after, .. } => Some(*after),
+        ClientBody::List { after, .. } | ClientBody::ListSummaries { after, .. } => Some(*after),
         _ => None,
     })
 }
@@ -385,7 +392,7 @@ fn list_ends_although_a_faulty_replica_withholds_a_content() {
         harness.pass_ms(100);
         for sent in harness.sent() {
             let is_correct = sent.to < 5;
-            if is_correct && !matches!(sent.body, ClientBody::List { .. }) {
+            if is_correct && !is_listing(&sent.body) {
                 harness.reply(sent.to, sent.request, removed(&entry));
             }
         }

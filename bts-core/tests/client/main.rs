@@ -20,6 +20,7 @@ mod sessions;
 mod spaces;
 mod steps;
 mod stragglers;
+mod summaries;
 mod swap;
 mod take;
 mod thrifty;

@@ -160,6 +160,23 @@ fn wire_request_names_are_all_listed() {
     assert_eq!(names, ClientBody::NAMES.iter().copied().collect());
 }
 
+/// Older replicas close the connection at an unknown request.
+#[test]
+fn wire_requests_are_downgraded_for_older_replicas() {
+    for (name, request) in Samples::new().requests() {
+        let names = [25, 26, 27].map(|version| {
+            let sent = request.downgraded_to(version);
+            sent.map(|sent| sent.body.name())
+        });
+        let expected = match name {
+            "request.list-ids" => [Some("list"), None, None],
+            "request.list-summaries" => [Some("list"), Some("list"), None],
+            _ => [None; 3],
+        };
+        assert_eq!(names, expected, "{name}");
+    }
+}
+
 /// Asserts that the samples contain every variant of the enum that `part` returns.
 fn assert_all_tags<S, T: Serialize + DeserializeOwned>(samples: Vec<Named<S>>, part: fn(S) -> T) {
     let samples = samples.into_iter().map(|(_, sample)| part(sample));

@@ -13,7 +13,7 @@ use bts_core::ids::{
     AbsenceCheckId, Ballot, ClientId, ContentHash, Incarnation, Lsn, ReplicaId, RequestId, RunId,
     Session, SpaceName, TakeNumber, VersionId,
 };
-use bts_core::message::{Attestation, Idle, PeerRefusal, Refuser};
+use bts_core::message::{Attestation, Idle, Outline, PeerRefusal, Refuser, Summary};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, CountPage, CountRequest, Disclosed, FetchReply,
     FetchTarget, Hello, HelloReply, HelloRole, NearLimit, Pause, PauseCause, PeerMessage, Problem,
@@ -21,6 +21,7 @@ use bts_core::message::{
     StatusReport, TakeMessage, VersionStatus,
 };
 use bts_core::peer_wals::KnownWal;
+use bts_core::rank::Rank;
 use bts_core::replica::Record;
 use bts_core::template::{Pattern, Template};
 use bts_core::tombstones::CreatorSession;
@@ -254,6 +255,25 @@ impl Samples {
         bodies.into_iter().flatten().map(request).collect()
     }
 
+    fn summaries(&self) -> ReplyBody {
+        let outline = Outline {
+            signer: *self.id().origin(),
+            first_fields: Tuple(vec!["ready".into()]),
+            attributes: Some(Attributes::PERMANENT),
+        };
+        let summary = Summary {
+            id: self.id(),
+            hash: self.hash(),
+            status: VersionStatus::default(),
+            rank: Some(Rank { tier: 1, place: 2 }),
+            outline: Some(Disclosed(outline)),
+        };
+        ReplyBody::Summaries {
+            summaries: vec![summary],
+            next: Some(Digest([3; 32])),
+        }
+    }
+
     fn reads(&self) -> Vec<Named<ClientBody>> {
         let fetch = ClientBody::Fetch {
             id: self.id(),
@@ -272,6 +292,12 @@ impl Samples {
             space: self.id().space().clone(),
             template: self.template(),
             after: Some(Digest([3; 32])),
+        };
+        let list_summaries = ClientBody::ListSummaries {
+            space: self.id().space().clone(),
+            template: self.template(),
+            after: Some(Digest([3; 32])),
+            outline_fields: Some(2),
         };
         let count = CountRequest {
             space: self.id().space().clone(),
@@ -293,6 +319,7 @@ impl Samples {
             ("request.inspect", ClientBody::Inspect),
             ("request.list", list),
             ("request.list-ids", list_ids),
+            ("request.list-summaries", list_summaries),
             ("request.count", ClientBody::Count(count)),
             ("request.spaces", self.spaces_request()),
         ]
@@ -369,6 +396,7 @@ impl Samples {
         };
         vec![
             ("reply.found", found),
+            ("reply.summaries", self.summaries()),
             ("reply.empty", empty),
             ("reply.empty-since", empty_since),
             (

@@ -9,7 +9,7 @@ use bts_core::message::{Candidate, ClientBody, ReadMode, ReadRequest, ReplyBody}
 use bts_core::rank::Rank;
 
 use crate::queries::ACK;
-use crate::signed_messages::{Client, after, any, patched_at, read, task};
+use crate::signed_messages::{Client, after, any, jobs, list, patched_at, read, task};
 use crate::support::World;
 
 fn ranked(tier: u8, place: u64) -> Option<Attributes> {
@@ -73,6 +73,38 @@ fn ranks_r47_order_reads_and_pages_after_swaps_and_restarts() {
         assert_eq!(listed(&mut world, &client), (0..13).collect::<Vec<_>>());
         world.restart_with(0, &[&client]);
     }
+}
+
+/// The contents count for the length of a page although it does not have them.
+#[test]
+fn ranks_r46b_summaries_have_the_ranks_and_end_like_the_contents() {
+    let mut world = World::with_limits(&[0], |limits| limits.reply_bytes = 3_000);
+    let client = world.client(1);
+    let mut pages_after_writing = |counters: std::ops::Range<u64>| {
+        for seq in counters {
+            world.ask_out(&client, entry(&client, seq, ranked(0, seq)));
+        }
+        let summaries = ClientBody::ListSummaries {
+            space: jobs(),
+            template: any("task"),
+            after: None,
+            outline_fields: Some(1),
+        };
+        [list(any("task"), None), summaries].map(|body| world.ask(&client, 0, body))
+    };
+    let [contents, small] = pages_after_writing(0..2);
+    assert_eq!(small, contents, "a small page has its contents");
+    let [
+        Some(ReplyBody::Page { next: end, .. }),
+        Some(ReplyBody::Summaries { summaries, next }),
+    ] = pages_after_writing(2..20)
+    else {
+        panic!("a long page is summarized");
+    };
+    assert!(next.is_some() && next == end);
+    assert_eq!(summaries[3].rank, Some(Rank { tier: 0, place: 3 }));
+    let outline = summaries[3].outline.as_ref().expect("it was requested");
+    assert_eq!(outline.0.first_fields.0, ["task".into()]);
 }
 
 #[test]

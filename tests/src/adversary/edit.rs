@@ -1,21 +1,18 @@
 //! Changes the messages of a [liar](super::liar)'s correct core. Statuses, candidates and votes
 //! become wrong, or no longer fit their signatures.
 
-use bts_core::codec;
-use bts_core::content::{Content, EntryPayload};
 use bts_core::ids::{AbsenceCheckId, ContentHash, TakeHash, VersionId};
-use bts_core::message::{
-    Candidate, CountPage, Disclosed, PeerMessage, Reply, ReplyBody, VersionStatus,
-};
+use bts_core::message::{CountPage, PeerMessage, Reply, ReplyBody, VersionStatus};
 use bts_core::replica::Outgoing;
 use bts_core::tuple::Tuple;
 
 use super::counterfeit::{add_invented, falsify_certificates};
+use super::false_candidates::{garble_candidate, invent};
+use super::false_listings::falsify_listing;
 use super::keys::falsify_page;
 use super::liar_context::LiarContext;
 use super::misbehavior::{Misbehavior, hides_votes, withholds};
 use super::votes::{equivocate, only_first};
-use crate::kit::messages::uncontested;
 use crate::kit::node::Message;
 
 /// Applies a misbehavior to a message. Returns `None` if the misbehavior drops the message.
@@ -65,6 +62,9 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
     match (misbehavior, &mut reply.body) {
         (Misbehavior::FalseJournal, ReplyBody::Journal(page)) => falsify_page(context, page),
         (_, ReplyBody::Counts(page)) => falsify_counts(context, page),
+        (_, page @ (ReplyBody::Page { .. } | ReplyBody::Summaries { .. })) => {
+            falsify_listing(context, page);
+        }
         // Remembers the version, to send it later when it is stale.
         (Misbehavior::FalseVersion, ReplyBody::Current(_)) => {
             context.adversaries.learn(&Message::Reply(reply.clone()))
@@ -98,18 +98,16 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
                 let statuses = candidates.iter_mut().map(|c| (&c.id, &mut c.status));
                 statuses.for_each(|(id, status)| falsify(context, id, status));
             }
+            ReplyBody::Summaries { summaries, .. } => {
+                let statuses = summaries.iter_mut().map(|s| (&s.id, &mut s.status));
+                statuses.for_each(|(id, status)| falsify(context, id, status));
+            }
+            ReplyBody::FetchReply { id, .. } => reply.body = ReplyBody::Removed { id: id.clone() },
             body @ ReplyBody::Removed { .. } => *body = ReplyBody::Won,
             _ => {}
         }
     }
     reply
-}
-
-/// Returns any known version as a candidate, even if it was removed.
-pub(super) fn invent(context: &mut LiarContext) -> Option<Candidate> {
-    let (id, hash, content) = context.adversaries.some_content(&mut context.rng)?;
-    let full = context.rng.chance(700).then_some(content);
-    Some(uncontested(id, hash, full))
 }
 
 fn falsify(context: &mut LiarContext, id: &VersionId, status: &mut VersionStatus) {
@@ -172,19 +170,4 @@ fn garble_peer(context: &mut LiarContext, mut message: PeerMessage) -> PeerMessa
         | PeerMessage::Expired(..) => {}
     }
     message
-}
-
-/// Changes the tuple under a signature, or the hash.
-fn garble_candidate(context: &mut LiarContext, candidate: &mut Candidate) {
-    match &mut candidate.full {
-        Some(Disclosed(Content::Signed(signed))) => {
-            if let Ok(mut entry) = codec::decode_payload::<EntryPayload>(&signed.payload) {
-                if let Some(field) = entry.tuple.0.last_mut() {
-                    *field = context.rng.below(1000).into();
-                }
-                signed.payload = codec::encode(&entry);
-            }
-        }
-        _ => context.rng.flip(&mut candidate.hash.0.0),
-    }
 }

@@ -12,7 +12,7 @@ use bts_core::message::{
 use bts_core::replica::{Input, Outgoing};
 
 use super::counterfeit::{decide_alone, spread_invented};
-use super::edit::invent;
+use super::false_candidates::invent;
 use super::forge;
 use super::keys::{expire_early, false_version, forge_replacement};
 use super::liar_context::{LiarContext, answer};

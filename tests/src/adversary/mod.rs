@@ -18,6 +18,8 @@ pub mod costly;
 mod counterfeit;
 pub mod edit;
 pub mod extra_messages;
+mod false_candidates;
+mod false_listings;
 pub mod false_snapshots;
 pub mod fault_kind;
 pub mod file_liar;

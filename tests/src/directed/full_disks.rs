@@ -202,7 +202,7 @@ fn full_replicas_confirm_no_forged_tuple() {
     let listing = c.start(reader, list(template("x *"), None));
     c.run_ms(20);
     let asked = c.heard(3).into_iter().find_map(|input| match input {
-        Input::Client(_, asked) if matches!(asked.body, ClientBody::List { .. }) => Some(asked),
+        Input::Client(_, asked) if asked.body.name().starts_with("list") => Some(asked),
         _ => None,
     });
     let request = asked.expect("a listing asks all replicas").request;

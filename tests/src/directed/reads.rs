@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
-use bts_core::client::Outcome;
+use bts_core::client::{Op, Outcome};
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
 
@@ -12,13 +12,13 @@ use super::Schedule;
 use super::attackers::cluster_with_liar;
 use super::colluder::{self, COLLUDER};
 use super::steps::run_attack;
-use crate::adversary::misbehavior::Misbehavior::{Agree, FalseAck, NeverMatch};
+use crate::adversary::misbehavior::Misbehavior::{Agree, FalseAck, FalseJournal, NeverMatch};
 use crate::adversary::{Adversaries, FaultKind};
 use crate::kit::messages::{found, uncontested};
 use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::kit::rng::Rng;
 use crate::sim::Interception;
-use crate::sim::cluster::{Cluster, list, out, read, swap, take, template, tuple};
+use crate::sim::cluster::{Cluster, list, out, read, space, swap, take, template, tuple};
 use crate::sim::setup::Setup;
 
 pub(super) const ALL: &[Schedule] = schedules![
@@ -33,6 +33,7 @@ pub(super) const ALL: &[Schedule] = schedules![
     reads_during_indexing,
     listing_after_a_fast_swap,
     listing_beside_a_replica_with_longer_pages,
+    listings_beside_a_forger,
     a7_replacement_is_written_back_with_its_decision
 ];
 
@@ -358,6 +359,43 @@ fn listing_beside_a_replica_with_longer_pages() {
         next = part.end.map(Some);
     }
     assert_eq!(listed, 6, "a listing returns each entry once");
+}
+
+/// s0 withholds and forges contents as the source (R-4.6b), and forges outlines (R-4.6c). Its other
+/// misbehavior has no effect here.
+fn listings_beside_a_forger() {
+    let mut setup = Setup::fault_free(4, 1);
+    setup.limits.small_page_bytes = 0;
+    let configuration = setup.configuration();
+    let options = setup.replica_options(&configuration, 0);
+    let forger = FaultKind::Liar(vec![(FalseJournal, 1000)]);
+    let forger = forger.machine(options, Adversaries::new(configuration), Rng::new(7));
+    let mut c = Cluster::with(setup, vec![(0, forger)]);
+    let [writer, reader] = c.clients();
+    let mut written = Vec::from_iter((0..12).map(|number| tuple(&format!("job {number}"))));
+    for tuple in &written {
+        c.out(writer, tuple.clone());
+    }
+    written.sort();
+    c.run_ms(100);
+    for _ in 0..8 {
+        let outlines = Op::ListOutlines {
+            space: space(),
+            template: template("job *"),
+            after: None,
+            fields: 2,
+        };
+        for op in [list(template("job *"), None), outlines] {
+            let listing = c.start(reader, op);
+            let Outcome::Listed(part) = c.finish(listing) else {
+                panic!("the listing has failed");
+            };
+            let mut listed = Vec::from_iter(part.found.into_iter().map(|found| found.tuple));
+            listed.sort();
+            assert_eq!(listed, written);
+        }
+    }
+    c.check_history();
 }
 
 /// A client has decided its swap with first votes, but no replica knows that yet. A listing that

@@ -79,6 +79,7 @@ impl HasParts for ClientRequest {
             | ClientBody::Watch(_)
             | ClientBody::List { .. }
             | ClientBody::ListIds { .. }
+            | ClientBody::ListSummaries { .. }
             | ClientBody::Count(_)
             | ClientBody::Spaces { .. }
             | ClientBody::Settle => {}
@@ -117,6 +118,7 @@ impl HasParts for ReplyBody {
             | Self::NewEvents
             | Self::Counts(_)
             | Self::Spaces(_)
+            | Self::Summaries { .. }
             | Self::Removed { .. }
             | Self::NotHeld { .. }
             | Self::Refused(_)

@@ -319,6 +319,7 @@ fn setup(plan: &Plan) -> Setup {
     setup.store_bytes = 1 << 30;
     // Listings then have several parts.
     setup.limits.page_entries = 8;
+    setup.summarize_in_most_runs();
     let epoch_ms = EPOCH.as_secs() * 1000;
     setup.wall_clocks_ms = epoch_ms..epoch_ms + 1000;
     setup

@@ -85,6 +85,13 @@ impl Setup {
         }
     }
 
+    /// Makes the replicas summarize even small pages, for three of four seeds (R-4.6b).
+    pub fn summarize_in_most_runs(&mut self) {
+        if !self.seed.is_multiple_of(4) {
+            self.limits.small_page_bytes = 0;
+        }
+    }
+
     /// Returns the first configuration. It also admits the malicious clients.
     pub fn configuration(&self) -> Arc<Configuration> {
         let keys = (0..self.replicas).map(|number| public(&self.replica_key(number)));

@@ -39,6 +39,9 @@ fn body(body: &ClientBody) -> String {
         ClientBody::RemovalHint { id } => format!("removal hint {id}"),
         ClientBody::Cancel { waiter } => format!("cancel {waiter}"),
         ClientBody::List { template, .. } => format!("list {}", short_template(template)),
+        ClientBody::ListSummaries { template, .. } => {
+            format!("list summaries {}", short_template(template))
+        }
         other => format!("{other:?}"),
     }
 }
@@ -61,6 +64,7 @@ fn reply_body(body: &ReplyBody) -> String {
         ReplyBody::NotHeld { id, hash } => format!("not-held {id} {hash}"),
         ReplyBody::Refused(why) => format!("refused {why:?}"),
         ReplyBody::Page { candidates, .. } => format!("page of {}", candidates.len()),
+        ReplyBody::Summaries { summaries, .. } => format!("{} summaries", summaries.len()),
         other => format!("{other:?}"),
     }
 }

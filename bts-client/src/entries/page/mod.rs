@@ -11,6 +11,7 @@ use bts_core::message::FoundVersion;
 use bts_core::rank;
 use bts_core::template::Template;
 
+use crate::entries::fields::Fields;
 use crate::entries::{Entries, Partial, placeholder};
 use crate::error::Error;
 
@@ -53,7 +54,8 @@ impl Entries {
         after: Option<Cursor>,
     ) -> Result<Positioned<FoundVersion>, Error> {
         let after = after.map(|cursor| cursor.0);
-        let (found, end) = self.list_part(template, after, Partial::Include).await?;
+        let part = self.list_part(template, after, Partial::Include, Fields::All);
+        let (found, end) = part.await?;
         let placeholder = placeholder();
         let with_position = |found: FoundVersion| {
             let rank = found.attributes.as_ref().and_then(|all| all.rank);

@@ -12,6 +12,9 @@ use crate::time::{Span, Time};
 
 /// Minimum timeout before the client asks the other replicas.
 const TIMEOUT: Span = Span::from_millis(20);
+/// For how many timeouts a request waits at most while replies are arriving, because a faulty
+/// replica could send forever.
+const ARRIVAL_TIMEOUTS_MAX: u64 = 16;
 /// Maximum number of open requests. The client closes the oldest request beyond this limit.
 const OPEN_MAX: usize = 8;
 
@@ -23,6 +26,8 @@ pub(super) struct Fetch {
     times_asked: BTreeMap<ReplicaId, u32>,
     /// When the client may send the next request.
     retry: Backoff,
+    /// Since when the next request waits for replies that are arriving.
+    delayed_since: Option<Time>,
 }
 
 #[derive(Debug)]
@@ -38,6 +43,7 @@ impl Default for Fetch {
             open: Vec::new(),
             times_asked: BTreeMap::new(),
             retry: Backoff::new(TIMEOUT),
+            delayed_since: None,
         }
     }
 }
@@ -78,7 +84,11 @@ impl Fetch {
         if holders.is_empty() {
             return;
         }
+        if let Some(until) = self.delayed_until(step) {
+            return wake.at(until);
+        }
         if self.retry.fires(step.now, step.timeout()) {
+            self.delayed_since = None;
             let one = step.shared.rtt.pick(holders.iter().copied(), step.now);
             let to: Vec<_> = if is_first {
                 one.into_iter().collect()
@@ -106,5 +116,21 @@ impl Fetch {
     pub(super) fn close(self, step: &mut Step<'_>) {
         let open = self.open.into_iter();
         open.for_each(|fetch| step.close(fetch.request));
+    }
+
+    /// Returns until when a due request waits, because a reply that is arriving may have the
+    /// content.
+    fn delayed_until(&mut self, step: &Step<'_>) -> Option<Time> {
+        if step.now < self.retry.due_at() {
+            return None;
+        }
+        let until = step.shared.requests.arriving_until(step.op_id, step.now)?;
+        // The timeout is zero until the client has measured the round trips of a quorum.
+        let resend = step.shared.options.resend;
+        let measured = Some(step.timeout()).filter(|timeout| *timeout > Span::default());
+        let longest = measured.unwrap_or(resend).times(ARRIVAL_TIMEOUTS_MAX);
+        let since = *self.delayed_since.get_or_insert(step.now);
+        let until = until.min(since + longest.max(resend));
+        (step.now < until).then_some(until)
     }
 }

@@ -1,6 +1,7 @@
 //! *Candidates*: the versions that an operation may return or take, and the order in which the
 //! operation tries them.
 
+mod debts;
 mod fetch;
 mod ready;
 mod reports;
@@ -20,6 +21,7 @@ use crate::message::{ClientBody, FoundVersion};
 use crate::rank::{self, ReadOrder};
 use crate::template::Template;
 use crate::time::{Span, Time};
+pub(super) use debts::Debts;
 use view::{Required, VersionView};
 
 /// Maximum number of dropped versions that an operation remembers.
@@ -68,7 +70,7 @@ impl Candidates {
     /// would often miss both the old and the new tuple.
     ///
     /// The range check needs the rank, which is part of the content. The client ignores contents of
-    /// which it has only the hash, because correct replicas send each content that they list.
+    /// which it has only the hash, because finished replicas owe no content (R-4.6b).
     pub(super) fn keep_listed(
         &mut self,
         step: &mut Step<'_>,

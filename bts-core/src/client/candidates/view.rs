@@ -319,7 +319,12 @@ impl VersionView {
         hash: ContentHash,
     ) -> Option<HeldContent> {
         let content = self.contents.get_mut(&hash)?;
-        match content.verified(&step.shared.verifier, &self.id)? {
+        let Some(verified) = content.verified(&step.shared.verifier, &self.id) else {
+            // An outline has no proof, so the client must fetch the content.
+            self.contents.remove(&hash);
+            return None;
+        };
+        match verified {
             Ok(held) => Some(held.clone()),
             Err(invalid) => {
                 let from = content.from;

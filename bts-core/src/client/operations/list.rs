@@ -5,11 +5,14 @@
 //!
 //! The client requests pages in rounds, until `q` replicas have reached the end of the part.
 //! Otherwise a faulty replica that always has another page could keep the client busy forever.
+//!
+//! Only the first page of one replica, the *source*, has contents. All other pages have summaries
+//! (R-4.6b).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cancelled, Operation};
-use crate::client::candidates::Candidates;
+use crate::client::candidates::{Candidates, Debts};
 use crate::client::demands::Query;
 use crate::client::op::{ListedPart, Outcome};
 use crate::client::optimizations::rtt::straggler_wait;
@@ -19,8 +22,11 @@ use crate::client::timer::Wake;
 use crate::hash::Digest;
 use crate::ids::{ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::limits::PAGE_ENTRIES_MAX;
-use crate::message::{Candidate, ClientBody, FoundVersion, Reply, ReplyBody};
-use crate::time::Time;
+use crate::message::{Candidate, ClientBody, FoundVersion, Reply, ReplyBody, Summary};
+use crate::time::{Span, Time};
+
+/// Minimum time for which the client waits longer for the source than for other stragglers.
+const SOURCE_WAIT_MIN: Span = Span::from_millis(50);
 
 #[derive(Debug)]
 pub(super) struct List {
@@ -32,6 +38,9 @@ pub(super) struct List {
     candidates: Candidates,
     /// The progress of each replica. Empty once no more pages are requested.
     pages: BTreeMap<ReplicaId, ListProgress>,
+    /// The source, until its page has arrived.
+    source: Option<ReplicaId>,
+    debts: Debts,
     /// The listed versions that this client knows to be removed, and the versions that were
     /// candidates when the client stopped requesting pages.
     listed: Vec<VersionId>,
@@ -45,6 +54,8 @@ pub(super) struct List {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Listed {
     Contents,
+    /// Outlines with this many fields (R-4.6c).
+    Outlines(u8),
     /// Replicas send only the contents that have a rank, because the position depends on the rank.
     Ids,
 }
@@ -84,7 +95,11 @@ impl List {
         after: Option<Digest>,
         what: Listed,
     ) -> Self {
+        let (everyone, rtt) = (step.everyone(), &mut step.shared.rtt);
+        let source = (what == Listed::Contents).then(|| rtt.pick(everyone, step.now));
         let mut list = Self {
+            source: source.flatten(),
+            debts: Debts::default(),
             what,
             candidates: Candidates::new(space, template, false),
             after,
@@ -101,9 +116,30 @@ impl List {
         list
     }
 
-    /// Ignores further pages, and drops versions that too few replicas have listed.
-    fn end_pages(&mut self, step: &mut Step<'_>) {
-        let finished = self.finished();
+    /// Returns the finished replicas that owe no content, if they are a quorum. Otherwise fetches the
+    /// contents that the source has not sent in time.
+    fn settle(&mut self, step: &mut Step<'_>, since: Time, wake: &mut Wake) -> Option<ReplicaSet> {
+        let is_in_range = self.range();
+        let debtors = self.debts.settle(step, &mut self.candidates, is_in_range);
+        let finished = self.finished().iter();
+        let settled: ReplicaSet = finished.filter(|r| !debtors.contains(*r)).collect();
+        if settled.len() >= step.size().quorum() {
+            return Some(settled);
+        }
+        let due_at = since + SOURCE_WAIT_MIN.max(step.timeout());
+        let is_expected = |source| step.now < due_at && !step.shared.rtt.is_slow(source, step.now);
+        if self.source.is_some_and(is_expected) {
+            wake.at(due_at);
+        } else {
+            self.debts.collect(step, &mut self.candidates, wake);
+        }
+        None
+    }
+
+    /// Ignores further pages, and drops versions that too few of the `finished` replicas have
+    /// listed.
+    fn end_pages(&mut self, step: &mut Step<'_>, finished: ReplicaSet) {
+        std::mem::take(&mut self.debts).close(step);
         for page in std::mem::take(&mut self.pages).into_values() {
             if let ListProgress::Asked(request, _) = page {
                 step.close(request);
@@ -163,10 +199,19 @@ impl List {
         let space = self.candidates.space.clone();
         let template = self.candidates.template.clone();
         let body = match self.what {
-            Listed::Contents => ClientBody::List {
+            Listed::Contents if self.source == Some(replica) => ClientBody::List {
                 space,
                 template,
                 after,
+            },
+            Listed::Contents | Listed::Outlines(_) => ClientBody::ListSummaries {
+                space,
+                template,
+                after,
+                outline_fields: match self.what {
+                    Listed::Outlines(fields) => Some(fields),
+                    _ => None,
+                },
             },
             Listed::Ids => ClientBody::ListIds {
                 space,
@@ -179,6 +224,7 @@ impl List {
             .insert(replica, ListProgress::Asked(request, after));
     }
 
+    /// Returns `None` if the page is invalid.
     fn on_page(
         &mut self,
         step: &mut Step<'_>,
@@ -186,20 +232,13 @@ impl List {
         candidates: Vec<Candidate>,
         after: Option<Digest>,
         next: Option<Digest>,
-    ) {
+    ) -> Option<()> {
+        self.source.take_if(|source| *source == from);
         if candidates.len() > PAGE_ENTRIES_MAX || next.is_some_and(|next| after >= Some(next)) {
-            return step.accuse(from, "sent a page that is too long or out of order");
+            step.accuse(from, "sent a page that is too long or out of order");
+            return None;
         }
-        let taken_versions = &step.shared.taken_versions;
-        let own = candidates
-            .iter()
-            .filter(|candidate| taken_versions.is_removed(&candidate.id));
-        self.listed
-            .extend(own.map(|candidate| candidate.id.clone()));
-        let reports = &mut self.candidates;
-        if reports.add_reports(step, from, candidates).is_none() {
-            return;
-        }
+        self.add_reports(step, from, candidates)?;
         self.pages.insert(
             from,
             ListProgress::Sent(next.map_or(PageEnd::Last, PageEnd::At)),
@@ -207,6 +246,38 @@ impl List {
         self.begin_round(step);
         if self.finished().len() >= step.size().quorum() && self.wait_until.is_none() {
             self.wait_until = Some(step.now + straggler_wait(step.now.since(self.began)));
+        }
+        Some(())
+    }
+
+    fn add_reports(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        candidates: Vec<Candidate>,
+    ) -> Option<()> {
+        let taken_versions = &step.shared.taken_versions;
+        let own = candidates
+            .iter()
+            .filter(|candidate| taken_versions.is_removed(&candidate.id));
+        self.listed
+            .extend(own.map(|candidate| candidate.id.clone()));
+        self.candidates.add_reports(step, from, candidates)
+    }
+
+    /// Handles a reply to a fetch or a write-back.
+    fn on_other_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) {
+        let gone = match &reply.body {
+            ReplyBody::Removed { id } | ReplyBody::NotHeld { id, .. } => Some(id),
+            _ => None,
+        };
+        let gone = gone.filter(|id| self.candidates.views.contains_key(id));
+        let gone = gone.cloned();
+        self.candidates.on_reply(step, from, reply);
+        match gone {
+            Some(id) if self.candidates.was_removed(&id) => self.listed.push(id),
+            Some(id) => self.debts.on_gone(step, &self.candidates, from, &id),
+            None => {}
         }
     }
 
@@ -238,13 +309,23 @@ impl Operation for List {
             (ReplyBody::Page { candidates, next }, Some(after)) => {
                 self.on_page(step, from, candidates, after, next);
             }
+            (ReplyBody::Summaries { summaries, next }, Some(after)) => {
+                let candidates = summaries.iter().map(Summary::candidate).collect();
+                self.on_page(step, from, candidates, after, next)?;
+                for summary in summaries {
+                    self.debts.add(from, summary);
+                }
+            }
+            (ReplyBody::Page { mut candidates, .. }, None) if self.debts.on_relisted(request) => {
+                // The entry is gone, or its version is a replacement, which has one content.
+                candidates.truncate(1);
+                self.add_reports(step, from, candidates);
+            }
             (ReplyBody::Refused(refused), Some(_)) => {
                 let reason = self.refusals.count(from, refused, step.size());
                 return reason.map(Outcome::Refused);
             }
-            (body, _) => self
-                .candidates
-                .on_reply(step, from, Reply { request, body }),
+            (body, _) => self.on_other_reply(step, from, Reply { request, body }),
         }
         None
     }
@@ -264,7 +345,8 @@ impl Operation for List {
             if self.what == Listed::Ids {
                 return self.ids(step).map(Outcome::Listed);
             }
-            self.end_pages(step);
+            let settled = self.settle(step, wait_until, wake)?;
+            self.end_pages(step, settled);
         }
         self.candidates.resolve(step, true, wake);
         if self.candidates.has_unresolved(step) {

@@ -27,6 +27,7 @@ use crate::client::op::{Op, Outcome, WatchEvent};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::crypto::sign::SignedBytes;
+use crate::hash::Digest;
 use crate::ids::ReplicaId;
 use crate::invalid::Malformed;
 use crate::message::{CountRequest, Reply, WatchRequest};
@@ -103,6 +104,10 @@ pub(super) enum Cancelled {
     Detached(Outcome),
 }
 
+fn listing(step: &mut Step<'_>, query: Query, after: Option<Digest>, what: Listed) -> Box<List> {
+    Box::new(List::begin(step, query, after, what))
+}
+
 fn begin_count(
     step: &mut Step<'_>,
     (space, template): Query,
@@ -146,17 +151,18 @@ pub(super) fn begin(
             space,
             template,
             after,
-        } => Box::new(List::begin(
-            step,
-            (space, template),
+        } => listing(step, (space, template), after, Listed::Contents),
+        Op::ListOutlines {
+            space,
+            template,
             after,
-            Listed::Contents,
-        )),
+            fields,
+        } => listing(step, (space, template), after, Listed::Outlines(fields)),
         Op::ListIds {
             space,
             template,
             after,
-        } => Box::new(List::begin(step, (space, template), after, Listed::Ids)),
+        } => listing(step, (space, template), after, Listed::Ids),
         Op::Count {
             space,
             template,

@@ -233,7 +233,7 @@ fn own_replacement(step: &Step<'_>, attempt: &TakeAttempt) -> Option<ReadyVersio
     is_usable.then(|| ReadyVersion {
         id,
         hash: attempt.replacement_hash(),
-        content: UnverifiedContent::of_replacement(me, replacement),
+        content: UnverifiedContent::without_proof(me, replacement),
         partial_content: None,
         missing_at: ReplicaSet::default(),
         seen_at: step.now,

@@ -39,8 +39,17 @@ pub(in crate::replica) struct PageRequest {
     pub(in crate::replica) after: Option<Digest>,
     /// The last record that was logged when the request arrived.
     pub(in crate::replica) arrived: Lsn,
-    /// Whether the page has only the contents that have a rank.
-    pub(in crate::replica) omits_contents: bool,
+    pub(in crate::replica) form: PageForm,
+}
+
+/// How a page describes its versions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum PageForm {
+    Contents,
+    /// The page has only the contents that have a rank.
+    Ids,
+    /// Summaries, and optionally outlines with this many fields.
+    Summaries(Option<u8>),
 }
 
 impl PageRequest {
@@ -49,13 +58,14 @@ impl PageRequest {
         space: SpaceName,
         template: Template,
         after: Option<Digest>,
+        form: PageForm,
     ) -> Self {
         Self {
             space,
             template,
             after,
             arrived: ctx.kernel.last_lsn(),
-            omits_contents: false,
+            form,
         }
     }
 }

@@ -32,7 +32,7 @@ use crate::verified::Verifier;
 use backlog::Backlog;
 pub(super) use backlog::QUEUES_IN_A_ROW;
 use deferred::DeferredForVersion;
-pub(super) use deferred::{Deferred, Need, PageRequest};
+pub(super) use deferred::{Deferred, Need, PageForm, PageRequest};
 use fetches::Fetches;
 pub(super) use fetches::{EXPECT_WITHIN, FetchOutcome};
 use rejections::Rejections;

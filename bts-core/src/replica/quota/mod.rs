@@ -76,6 +76,7 @@ pub(super) fn charge_of_reply(reply: &ReplyBody) -> usize {
         ReplyBody::Found { candidates, .. } | ReplyBody::Page { candidates, .. } => {
             candidates.len()
         }
+        ReplyBody::Summaries { summaries, .. } => summaries.len(),
         ReplyBody::Counts(page) => page.groups.len(),
         ReplyBody::Spaces(page) => page
             .spaces

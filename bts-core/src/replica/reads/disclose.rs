@@ -4,8 +4,9 @@
 
 use crate::content::{Content, HeldContent};
 use crate::ids::ClientId;
-use crate::message::Disclosed;
+use crate::message::{Disclosed, Outline};
 use crate::replica::options::PublicOptions;
+use crate::tuple::Tuple;
 
 impl PublicOptions {
     /// Returns the content with its proof, if the client may read it.
@@ -14,9 +15,30 @@ impl PublicOptions {
         to: &ClientId,
         content: &HeldContent,
     ) -> Option<Disclosed<Content>> {
+        self.may_read(to, content)
+            .then(|| Disclosed(content.to_wire()))
+    }
+
+    /// Returns the outline of the content with this many fields, if the client may read it.
+    pub(super) fn disclose_outline(
+        &self,
+        to: &ClientId,
+        content: &HeldContent,
+        fields: u8,
+    ) -> Option<Disclosed<Outline>> {
+        let first = content.tuple.fields().iter().take(fields.into());
+        self.may_read(to, content).then(|| {
+            Disclosed(Outline {
+                signer: content.author(),
+                first_fields: Tuple(first.cloned().collect()),
+                attributes: content.attributes.clone(),
+            })
+        })
+    }
+
+    fn may_read(&self, client: &ClientId, content: &HeldContent) -> bool {
         let (space, attributes) = (content.id.space(), content.attributes.as_ref());
         let policy = self.configuration.policy();
-        let may_read = policy.may(&to.key, space, attributes, false);
-        may_read.then(|| Disclosed(content.to_wire()))
+        policy.may(&client.key, space, attributes, false)
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the versions that match a read or a listing, and counts them.
+//! Finds the versions that match a read, and counts them.
 
 use std::ops::ControlFlow;
 
@@ -13,8 +13,8 @@ use crate::limits::{GROUPS_PER_PAGE_ENTRY, SPREAD_MAX};
 use crate::message::{
     Candidate, ClientBody, CountPage, CountRequest, ReadMode, ReadRequest, ReplyBody, VersionStatus,
 };
-use crate::rank::{ReadOrder, tier_of};
-use crate::replica::context::{Context, Deferred, Need, PageRequest};
+use crate::rank::ReadOrder;
+use crate::replica::context::{Context, Deferred, Need};
 use crate::replica::kernel::MatchReply;
 
 /// The order of versions in a reply. Versions that are reserved for another client come last.
@@ -128,48 +128,6 @@ impl Readers {
             .any(|(preference, _)| *preference == Preference::Free)
     }
 
-    /// Sends one page of all versions that match. The page waits for undecided swaps whose
-    /// replacements match, if this replica voted for them before the request arrived. The client of
-    /// such a swap may already know that it has won.
-    pub(super) fn answer_list(
-        &mut self,
-        ctx: &mut Context,
-        from: ClientId,
-        request: RequestId,
-        viewer: &Viewer,
-        listing: PageRequest,
-    ) {
-        let (space, template) = (&listing.space, &listing.template);
-        let swap = undecided_swap(ctx, &from, space, template, false, listing.arrived);
-        if let Some(id) = swap {
-            ctx.count(counters::READ_DEFERRED);
-            return ctx.defer(&id, Need::Votes, Deferred::List(from, request, listing));
-        }
-        let (entries_max, bytes_max) = {
-            let limits = &ctx.options.limits;
-            (limits.page_entries, limits.reply_bytes)
-        };
-        let page = self
-            .indexes
-            .page(ctx.state(), &listing, viewer, entries_max);
-        let is_last = page.len() < entries_max;
-        let mut next = None;
-        let mut bytes = 0;
-        let mut candidates = Vec::new();
-        for (position, id, hash) in page {
-            if bytes > bytes_max {
-                break;
-            }
-            next = Some(position);
-            let is_full = !listing.omits_contents || tier_of(position.head()).is_some();
-            let described = self.candidates(ctx, &from, [(id, hash)].into_iter(), is_full);
-            bytes += described.iter().map(codec::encoded_len).sum::<usize>();
-            candidates.extend(described);
-        }
-        let next = next.filter(|_| !is_last || bytes > bytes_max);
-        ctx.reply(from, request, ReplyBody::Page { candidates, next });
-    }
-
     /// Sends one page of a count. Like a page of a listing, the page waits for undecided
     /// swaps whose replacements match. It also waits for the swaps of the client's own key, which
     /// may remove a match.
@@ -234,7 +192,7 @@ impl Readers {
 
     /// Returns the status of a version. The status lists `content` first, if this replica holds
     /// that content.
-    fn status(
+    pub(super) fn status(
         &self,
         ctx: &Context,
         id: &VersionId,

@@ -12,6 +12,7 @@ mod journal;
 mod matches;
 mod notifications;
 mod offers;
+mod pages;
 mod requests;
 mod reservations;
 mod waiters;

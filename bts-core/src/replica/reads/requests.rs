@@ -1,6 +1,6 @@
 //! Reads, listings and counts. These handlers check the client's permissions,
-//! and wait for the index of the template if necessary. `matches.rs` then finds the versions and
-//! replies.
+//! and wait for the index of the template if necessary. `matches.rs` and `pages.rs` then find the
+//! versions and reply.
 
 use super::Readers;
 use super::index::{IndexId, named_version};

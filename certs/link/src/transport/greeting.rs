@@ -21,7 +21,7 @@ impl Versions {
     /// predecessor.
     pub const OURS: Self = Self {
         oldest: 25,
-        newest: 26,
+        newest: 27,
     };
 
     /// Returns the greeting that names these versions.

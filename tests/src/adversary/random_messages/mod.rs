@@ -110,7 +110,7 @@ impl<'a> RandomMessages<'a> {
     /// Returns a random reply to a client.
     pub(crate) fn reply(&mut self) -> Option<ReplyBody> {
         let id = self.id()?;
-        Some(match self.kind(12, 19) {
+        Some(match self.kind(12, 20) {
             0 => ReplyBody::Ack,
             1 | 2 => self.found(),
             3 | 4 => ReplyBody::EmptySince {
@@ -140,6 +140,7 @@ impl<'a> RandomMessages<'a> {
             }
             16 => ReplyBody::NewEvents,
             17 => self.spaces(),
+            19 => self.summaries(),
             _ => self.counts(),
         })
     }
@@ -147,7 +148,7 @@ impl<'a> RandomMessages<'a> {
     /// Returns a random request of a client.
     pub(crate) fn request(&mut self) -> Option<ClientBody> {
         let id = self.id()?;
-        Some(match self.kind(10, 18) {
+        Some(match self.kind(10, 19) {
             0 => ClientBody::Out {
                 entry: self.entry()?,
             },
@@ -191,6 +192,12 @@ impl<'a> RandomMessages<'a> {
             15 => ClientBody::Watch(self.watch()),
             16 => ClientBody::Spaces {
                 after: self.rng.once_in(2).then(|| self.space()),
+            },
+            18 => ClientBody::ListSummaries {
+                space: self.space(),
+                template: self.template(),
+                after: self.page_position(),
+                outline_fields: self.rng.once_in(2).then(|| self.rng.byte()),
             },
             _ => ClientBody::Count(self.count()),
         })

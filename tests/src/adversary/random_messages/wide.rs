@@ -22,6 +22,7 @@ use bts_core::tuple::{FieldType, Tuple};
 
 use super::super::{forge, keys};
 use super::RandomMessages;
+use crate::adversary::false_listings::summary_of;
 use crate::kit::tuples::{self, anything};
 
 /// The name of all keys and logs.
@@ -55,6 +56,7 @@ impl RandomMessages<'_> {
             },
             ClientBody::Inspect => ReplyBody::Report(Box::default()),
             ClientBody::List { .. } | ClientBody::ListIds { .. } => self.page(),
+            ClientBody::ListSummaries { .. } => self.summaries(),
             ClientBody::Count(_) => self.counts(),
             ClientBody::Spaces { .. } => self.spaces(),
             ClientBody::Get { id } => self.current(&id),
@@ -307,6 +309,12 @@ impl RandomMessages<'_> {
     pub(super) fn page(&mut self) -> ReplyBody {
         let (candidates, next) = (self.candidates(), self.page_position());
         ReplyBody::Page { candidates, next }
+    }
+
+    pub(super) fn summaries(&mut self) -> ReplyBody {
+        let summaries = self.candidates().into_iter().map(summary_of).collect();
+        let next = self.page_position();
+        ReplyBody::Summaries { summaries, next }
     }
 
     pub(super) fn page_position(&mut self) -> Option<Digest> {

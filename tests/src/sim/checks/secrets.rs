@@ -9,7 +9,7 @@ use bts_core::codec;
 use bts_core::configuration::Policy;
 use bts_core::content::{Attributes, EntryPayload, TakeRequest};
 use bts_core::ids::{PublicKey, SpaceName, VersionId};
-use bts_core::message::{JournalEvent, ReplyBody};
+use bts_core::message::{Disclosed, JournalEvent, ReplyBody};
 use bts_core::tuple::Tuple;
 
 use crate::check::history::{Call, Operation, TupleVersion, short};
@@ -106,6 +106,16 @@ impl Secrets {
             }
             _ => {}
         });
+        if let Message::Reply(reply) = message
+            && let ReplyBody::Summaries { summaries, .. } = &reply.body
+        {
+            for summary in summaries {
+                if let Some(Disclosed(outline)) = &summary.outline {
+                    let attributes = outline.attributes.as_ref();
+                    look(summary.id.space(), &outline.first_fields, attributes);
+                }
+            }
+        }
         if let Message::Reply(reply) = message
             && let ReplyBody::Journal(page) = &reply.body
         {

@@ -162,6 +162,11 @@ pub(crate) fn describe(op: Op, swap_results: &SwapResults) -> (SpaceName, Call, 
             ref space,
             ref template,
             ..
+        }
+        | Op::ListOutlines {
+            ref space,
+            ref template,
+            ..
         } => (space.clone(), Call::List(template.clone()), false, op),
         Op::OutDraft { .. }
         | Op::ListIds { .. }

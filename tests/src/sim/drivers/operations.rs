@@ -26,7 +26,7 @@ impl World {
         let swap_results = SwapResults::default();
         let (space, call, waits, op) = describe(op, &swap_results);
         let listed_until = match op {
-            Op::List { after, .. } => after,
+            Op::List { after, .. } | Op::ListOutlines { after, .. } => after,
             _ => None,
         };
         let key = self.clients[client].identity.key;

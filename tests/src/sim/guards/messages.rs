@@ -142,11 +142,14 @@ fn check_answer(
         }
         (ClientBody::Read(_), ReplyBody::Found { candidates, .. })
         | (
-            ClientBody::List { .. } | ClientBody::ListIds { .. },
+            ClientBody::List { .. } | ClientBody::ListIds { .. } | ClientBody::ListSummaries { .. },
             ReplyBody::Page { candidates, .. },
         ) => candidates
             .iter()
             .try_for_each(|candidate| report_candidate(view, candidate, &positions)),
+        (ClientBody::ListSummaries { .. }, ReplyBody::Summaries { summaries, .. }) => summaries
+            .iter()
+            .try_for_each(|summary| report_candidate(view, &summary.candidate(), &positions)),
         (ClientBody::Read(_), ReplyBody::NewMatch(candidate)) => {
             report_candidate(view, candidate, &positions)
         }

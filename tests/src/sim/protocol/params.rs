@@ -251,6 +251,7 @@ impl RunParams {
     /// Lowers limits in some runs. Then a reply contains only a few entries, and a message to a
     /// peer only a few decisions.
     fn draw_limits(&mut self, rng: &mut Rng) {
+        self.setup.summarize_in_most_runs();
         if !rng.chance(SMALL_REPLIES_PER_MILLE) {
             return;
         }

@@ -131,6 +131,13 @@ impl Workload {
                 template,
                 wait,
             },
+            // Outlines with all fields have the same history as contents.
+            drawn if drawn < read + list && number.is_multiple_of(3) => Op::ListOutlines {
+                space,
+                template,
+                after: None,
+                fields: u8::MAX,
+            },
             drawn if drawn < read + list => Op::List {
                 space,
                 template,

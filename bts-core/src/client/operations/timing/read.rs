@@ -181,7 +181,7 @@ impl ReadTiming {
             return false;
         };
         let changing = answers.iter().filter(|(_, answer)| answer.may_change);
-        let changing: Vec<_> = changing.map(|(replica, _)| *replica).collect();
+        let mut changing: Vec<_> = changing.map(|(replica, _)| *replica).collect();
         if changing.is_empty() {
             return false;
         }
@@ -192,6 +192,8 @@ impl ReadTiming {
         };
         let is_due = due.fires(step.now, step.timeout());
         if is_due {
+            let requests = &step.shared.requests;
+            changing.retain(|replica| !requests.is_arriving(request, *replica, step.now));
             step.ask_again(request, changing);
         }
         wake.at(due.due_at());
