@@ -308,6 +308,14 @@ impl Attack {
                     after: None,
                 }
             }
+            Action::List if self.sent.contains("list") && !self.sent.contains("list_summaries") => {
+                ClientBody::ListSummaries {
+                    space,
+                    template,
+                    after: None,
+                    outline_fields: Some(u8::MAX),
+                }
+            }
             Action::List => ClientBody::List {
                 space,
                 template,
