@@ -64,7 +64,12 @@ impl Debts {
             };
             debts.retain(|debt| is_in_range(debt.position));
             adopt_outlines(step, view, debts, arity);
+            let owed = debts.len();
             debts.retain(|debt| !is_known(step, view, debt.hash));
+            // A malicious creator can sign hundreds of contents, which share one back-off.
+            if debts.len() < owed {
+                view.fetch.reset_backoff(step.now);
+            }
             !debts.is_empty()
         });
         let debts = self.owed.values().flatten();

@@ -59,9 +59,8 @@ impl Fetch {
         self.times_asked.get(&replica).copied().unwrap_or(0)
     }
 
-    /// Records that a replica did not send a valid content, so that the client asks other replicas
-    /// immediately.
-    pub(super) fn on_failure(&mut self, now: Time) {
+    /// Lets the client send the next request immediately.
+    pub(super) fn reset_backoff(&mut self, now: Time) {
         let due = self.retry.due_at().min(now);
         self.retry = Backoff::starting(due, TIMEOUT);
     }

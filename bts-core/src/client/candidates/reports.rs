@@ -100,7 +100,7 @@ impl Candidates {
             } => self.on_content(step, from, request, &id, content),
             ReplyBody::NotHeld { id, .. } => {
                 if let Some(view) = self.views.get_mut(&id) {
-                    view.fetch.on_failure(step.now);
+                    view.fetch.reset_backoff(step.now);
                 }
             }
             ReplyBody::Refused(refused) => self.on_refused(step, from, request, refused),
@@ -314,14 +314,14 @@ fn add_content(
     let checked = UnverifiedContent::new(context, &view.id, from, content);
     let has_expected_hash = |(hash, _): &(ContentHash, UnverifiedContent)| *hash == expected;
     let Some((_, content)) = checked.filter(has_expected_hash) else {
-        view.fetch.on_failure(step.now);
+        view.fetch.reset_backoff(step.now);
         return step.accuse(
             from,
             format_args!("sent a content of {} that does not match its hash", view.id),
         );
     };
     if view.invalid_proofs.contains(&(expected, from)) {
-        return view.fetch.on_failure(step.now);
+        return view.fetch.reset_backoff(step.now);
     }
     let shared = &step.shared;
     let policy = shared.options.configuration.policy();

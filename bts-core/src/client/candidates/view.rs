@@ -337,7 +337,7 @@ impl VersionView {
                     return self.verified_content(step, hash);
                 }
                 self.contents.remove(&hash);
-                self.fetch.on_failure(step.now);
+                self.fetch.reset_backoff(step.now);
                 None
             }
         }
