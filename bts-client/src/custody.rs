@@ -1,17 +1,21 @@
-//! Tracks the tuples that may exist only in this process, so that `bts` can save them in files.
+//! Tracks the tuples that may exist only in this process, and saves them in files.
 //!
 //! A tuple is in *custody* while its take is undecided and has no caller, and while the client puts
-//! the tuple back. It is *stranded* if the client can do no more for it.
+//! the tuple back. It is *stranded* if the client can do no more for it. The client saves stranded
+//! tuples at once, and all others when it ends. A [`Safekeeper`] takes over this job.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bts_core::client::Custody;
 use bts_core::ids::SpaceName;
 use bts_link::os::durable::{self, Existing, NewFile, Visibility};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
 
 use crate::access::now_us;
 use crate::error::Error;
@@ -20,10 +24,22 @@ use crate::runtime::mutex::lock;
 use crate::text::show_tuple;
 use crate::tuple::{Field, Tuple};
 
-/// The tuples in custody. `None` until a [`Safekeeper`] exists, because nothing else would remove
-/// the stranded ones.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Custodies(Arc<Mutex<Option<BTreeMap<Key, Item>>>>);
+/// The tuples in custody.
+#[derive(Clone, Debug)]
+pub(crate) struct Custodies(Arc<Held>);
+
+#[derive(Debug, Default)]
+struct Held {
+    items: Mutex<BTreeMap<Key, Item>>,
+    next_ticket: AtomicU64,
+    /// Wakes [`Custodies::save_stranded`].
+    stranded: Notify,
+    /// Is locked while the client writes files, so that `close` waits for them.
+    saving: Mutex<()>,
+    has_safekeeper: AtomicBool,
+    /// A forked process saves nothing, because its parent still owns the tuples.
+    process: u32,
+}
 
 /// The bytes of a field that may not fit into memory.
 pub(crate) trait Blocks: std::fmt::Debug + Send + Sync {
@@ -55,12 +71,13 @@ enum State {
 }
 
 /// Stands for a tuple in custody. Dropping the ticket strands the tuple.
-pub(crate) struct Ticket(Option<(Custodies, Key)>);
+pub(crate) struct Ticket(Custodies, Key);
 
 /// Stands for a caller that waits for the tuple of a ticket.
-pub(crate) struct Awaiting(Option<(Custodies, Key)>);
+pub(crate) struct Awaiting(Custodies, Key);
 
-/// Saves the tuples that may exist only in this process.
+/// Saves the tuples that may exist only in this process, for a program that a user may kill while
+/// the client still puts them back.
 #[derive(Debug)]
 pub struct Safekeeper {
     custodies: Custodies,
@@ -70,8 +87,14 @@ pub struct Safekeeper {
 }
 
 impl Custodies {
+    pub(crate) fn new() -> Self {
+        let mut held = Held::default();
+        held.process = host::process_id();
+        Self(Arc::new(held))
+    }
+
     pub(crate) fn safekeeper(&self) -> Safekeeper {
-        lock(&self.0).get_or_insert_default();
+        self.0.has_safekeeper.store(true, Ordering::Relaxed);
         Safekeeper {
             custodies: self.clone(),
             provisional: Default::default(),
@@ -82,78 +105,105 @@ impl Custodies {
     pub(crate) fn begin(
         &self,
         space: &SpaceName,
-        tuple: &Tuple,
+        tuple: Arc<Tuple>,
         stream: Option<(usize, Arc<dyn Blocks>)>,
     ) -> Ticket {
-        Ticket(lock(&self.0).as_mut().map(|items| {
-            let key = Key::Ticket(host::random());
-            items.insert(key, Item::new(space.clone(), tuple.clone(), stream));
-            (self.clone(), key)
-        }))
+        let key = Key::Ticket(self.0.next_ticket.fetch_add(1, Ordering::Relaxed));
+        lock(&self.0.items).insert(key, Item::new(space.clone(), tuple, stream));
+        Ticket(self.clone(), key)
     }
 
     /// Applies the news of the state machine.
     pub(crate) fn follow(&self, news: impl Iterator<Item = (u64, Custody)>) {
         for (operation, news) in news {
             let key = Key::Operation(operation);
-            match (lock(&self.0).as_mut(), news) {
-                (Some(items), Custody::Began(space, tuple)) => {
-                    items.insert(key, Item::new(space, tuple, None));
+            match news {
+                Custody::Began(space, tuple) => {
+                    lock(&self.0.items).insert(key, Item::new(space, tuple.into(), None));
                 }
-                (Some(items), Custody::Ended) => drop(items.remove(&key)),
-                (Some(items), Custody::Failed) => {
-                    items.entry(key).and_modify(|it| it.state = State::Stranded);
-                }
-                (None, Custody::Failed) => {
-                    tracing::warn!("cannot put back the tuple of a cancelled take");
-                }
-                (None, Custody::Began(..) | Custody::Ended) => {}
+                Custody::Ended => drop(lock(&self.0.items).remove(&key)),
+                Custody::Failed => self.change(key, |_| State::Stranded),
             }
         }
     }
 
+    /// Saves each tuple when it is stranded. Never returns.
+    pub(crate) async fn save_stranded(self) {
+        loop {
+            self.0.stranded.notified().await;
+            let held = Arc::clone(&self.0);
+            let save = move || held.save(|item| item.state == State::Stranded);
+            let _ = host::blocking(&Handle::current(), save).await;
+        }
+    }
+
+    /// Saves the tuples that a closed client could not put back. Blocks.
+    pub(crate) fn save_rest(&self) {
+        self.0.save(|_| true);
+    }
+
     fn change(&self, key: Key, change: impl FnOnce(State) -> State) {
-        if let Some(item) = lock(&self.0).as_mut().and_then(|all| all.get_mut(&key)) {
+        if let Some(item) = lock(&self.0.items).get_mut(&key) {
             item.state = change(item.state);
+            if item.state == State::Stranded {
+                self.0.stranded.notify_one();
+            }
         }
     }
 }
 
-impl Ticket {
-    /// Keeps the tuple from being saved until the result is dropped.
-    pub(crate) fn awaited(&self) -> Awaiting {
-        if let Some((custodies, key)) = &self.0 {
-            custodies.change(*key, |_| State::Awaited);
+impl Held {
+    fn save(&self, is_due: impl Fn(&Item) -> bool) {
+        if self.has_safekeeper.load(Ordering::Relaxed) || self.process != host::process_id() {
+            return;
         }
-        Awaiting(self.0.clone())
+        let _saving = lock(&self.saving);
+        let mut messages = Vec::new();
+        save_all(self.remove(is_due), &mut messages);
+        for message in messages {
+            tracing::error!("{message}");
+        }
+    }
+
+    fn remove(&self, is_due: impl Fn(&Item) -> bool) -> Vec<Item> {
+        let mut items = lock(&self.items);
+        let due = items.extract_if(.., |_, item| is_due(item));
+        due.map(|(_, item)| item).collect()
+    }
+}
+
+impl Drop for Held {
+    /// Covers a program that ends without closing its client.
+    fn drop(&mut self) {
+        self.save(|_| true);
+    }
+}
+
+impl Ticket {
+    /// Keeps a [`Safekeeper`] from saving the tuple until the result is dropped.
+    pub(crate) fn awaited(&self) -> Awaiting {
+        self.0.change(self.1, |_| State::Awaited);
+        Awaiting(self.0.clone(), self.1)
     }
 
     /// Ends the custody, because the tuple is in its space, or has another holder.
-    pub(crate) fn end(mut self) {
-        if let Some((custodies, key)) = self.0.take()
-            && let Some(items) = lock(&custodies.0).as_mut()
-        {
-            items.remove(&key);
-        }
+    pub(crate) fn end(self) {
+        lock(&self.0.0.items).remove(&self.1);
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        if let Some((custodies, key)) = &self.0 {
-            custodies.change(*key, |_| State::Stranded);
-        }
+        self.0.change(self.1, |_| State::Stranded);
     }
 }
 
 impl Drop for Awaiting {
     fn drop(&mut self) {
-        if let Some((custodies, key)) = &self.0 {
-            custodies.change(*key, |state| match state {
-                State::Awaited => State::Since(Instant::now()),
-                other => other,
-            });
-        }
+        self.0.change(self.1, |state| match state {
+            State::Awaited => State::Since(Instant::now()),
+            other => other,
+        });
     }
 }
 
@@ -161,14 +211,13 @@ impl Safekeeper {
     /// Saves the stranded tuples, and those that have been in custody for `age`. Deletes the files
     /// that are no longer needed. Returns messages for the user. Blocks.
     pub fn save(&mut self, age: Duration) -> Vec<String> {
-        let mut locked = lock(&self.custodies.0);
-        let items = locked.get_or_insert_default();
-        let stranded = items.extract_if(.., |_, item| item.state == State::Stranded);
-        let stranded: Vec<_> = stranded.map(|(_, item)| item).collect();
+        let held = &self.custodies.0;
+        let stranded = held.remove(|item| item.state == State::Stranded);
+        let items = lock(&held.items);
         let is_due = |item: &Item| matches!(item.state, State::Since(at) if at.elapsed() >= age);
         let due = items.iter().filter(|(_, item)| is_due(item));
         let (keys, due): (Vec<_>, Vec<_>) = due.map(|(key, item)| (*key, item.clone())).unzip();
-        drop(locked);
+        drop(items);
 
         let mut messages = Vec::new();
         self.has_stranded |= !stranded.is_empty();
@@ -190,16 +239,22 @@ impl Safekeeper {
 }
 
 impl Item {
-    fn new(space: SpaceName, mut tuple: Tuple, stream: Option<(usize, Arc<dyn Blocks>)>) -> Self {
-        if let Some((position, _)) = stream {
-            tuple.0[position] = Field::Bytes(Vec::new());
-        }
+    fn new(space: SpaceName, tuple: Arc<Tuple>, stream: Option<(usize, Arc<dyn Blocks>)>) -> Self {
         Self {
             space,
-            tuple: Arc::new(tuple),
+            tuple,
             stream,
             state: State::Since(Instant::now()),
         }
+    }
+
+    /// Returns the line for `bts load`. A streamed field gets a file of its own.
+    fn line(&self) -> String {
+        let mut tuple = Arc::clone(&self.tuple);
+        if let Some((position, _)) = self.stream {
+            Arc::make_mut(&mut tuple).0[position] = Field::Bytes(Vec::new());
+        }
+        show_tuple(&tuple) + "\n"
     }
 }
 
@@ -208,8 +263,7 @@ fn save_all(mut items: Vec<Item>, messages: &mut Vec<String>) -> Vec<PathBuf> {
     items.sort_by(|one, other| one.space.cmp(&other.space));
     let mut files = Vec::new();
     for items in items.chunk_by(|one, other| one.space == other.space) {
-        let lines = items.iter().map(|item| show_tuple(&item.tuple) + "\n");
-        let lines: String = lines.collect();
+        let lines: String = items.iter().map(Item::line).collect();
         let mut message = format!(
             "tuples that were taken from the space {} may exist nowhere else. ",
             items[0].space

@@ -148,7 +148,7 @@ def _find(name: str) -> _Loaded | None:
     path = getattr(spec, "origin", None)
     if type(path) is not str or not path.endswith(".py"):
         return None
-    is_installed = "/site-packages/" in path or "/dist-packages/" in path
+    is_installed = _is_installed(path)
     if path.startswith(_STANDARD_LIBRARY) and not is_installed:
         return None
     version = _hash(path)
@@ -158,6 +158,16 @@ def _find(name: str) -> _Loaded | None:
             version = f"before {version}"
     _loaded[name] = _Loaded(spec, path, version)
     return _loaded[name]
+
+
+def is_own(variables: dict[str, Any]) -> bool:
+    """Return whether these are the variables of a module that is neither installed, nor part of Python or BTS."""
+    path, package = variables.get("__file__"), variables.get("__package__")
+    return type(path) is str and path.endswith(".py") and package != "bts" and not (_is_installed(path) or path.startswith(_STANDARD_LIBRARY))
+
+
+def _is_installed(path: str) -> bool:
+    return "/site-packages/" in path or "/dist-packages/" in path
 
 
 def _hash(path: str) -> str:

@@ -147,7 +147,7 @@ class Tasks:
     def map(self, client: Any, function: Any, *iterables: Any, job: str | None = None, resume: bool = False, keep_done: bool = False, return_exceptions: bool = False) -> Any:
         """Iterate over the results like the built-in `map`, while workers run the calls. See `Queue.map`.
 
-        Only workers with the same source of `function`, and of the functions that it names in its module, run the calls. A resume
+        Only workers with the same source of `function`, and of your own definitions that it names, run the calls. A resume
         compares these sources too. The `command` of the queue, if any, is compared instead.
 
         Raises:

@@ -5,7 +5,7 @@
         await jobs.out("task", 17)
         _, number = await jobs.take("task", int)
 
-If you cancel an operation that has taken a tuple, the client puts the tuple back, which requires the right to insert. A client
+If you cancel an operation that has taken a tuple, the client puts the tuple back, or else saves it in a file. A client
 connects when you await or enter it. A stream starts when you await, enter or first read it.
 """
 

@@ -3,8 +3,11 @@
 import asyncio
 import itertools
 import json
+import re
 import signal
 import subprocess
+import sys
+import textwrap
 import threading
 import time
 
@@ -218,6 +221,33 @@ def test_map_and_resume_compare_the_function_and_its_helpers(client, name, tmp_p
             new.map(client, new_scale, [1, 2], job="night", resume=True)
         with new.map(client, new_scale, [1, 2], job="night", resume=True, keep_done=True):
             eventually(lambda: "another version" in str(new.queue(client).pending_reasons()))
+
+
+@pytest.mark.parametrize("edited", ["LIMIT", "DEFAULT", "ATTRIBUTE", "HELPER", "RATE", "OFFSET", "UNUSED", "nothing"])
+def test_version_of_a_function_covers_the_definitions_that_it_names(tmp_path, edited):
+    files = {
+        "main": """
+            import os, bts._sources, helpers
+            from settings import RATE as rate
+            if True:
+                LIMIT, PROCESS = <LIMIT>, os.getpid()
+            DEFAULT = <DEFAULT>
+            UNUSED = <UNUSED>
+            class Model:
+                size = <ATTRIBUTE>
+            def run(n, m=DEFAULT):
+                return LIMIT, PROCESS, Model(), helpers.help(), rate
+            print(bts._sources.source_of(run))""",
+        "helpers": "import settings\ndef help():\n    return <HELPER> + settings.OFFSET",
+        "settings": "RATE = <RATE>\nOFFSET = <OFFSET>",
+    }
+
+    def version(edited):
+        for module, text in files.items():
+            (tmp_path / f"{module}.py").write_text(re.sub("<[A-Z]+>", "1", textwrap.dedent(text).replace(f"<{edited}>", "2")))
+        return subprocess.check_output([sys.executable, "-B", tmp_path / "main.py"])
+
+    assert (version("nothing") == version(edited)) == (edited in ("UNUSED", "nothing"))
 
 
 def test_function_gives_up_or_chooses_the_time_of_its_retry(space):

@@ -265,7 +265,8 @@ impl Client {
         });
         let table = Arc::new(ConnectionTable::new(config.cluster.clone()));
         let (commands, received) = Commands::channel();
-        let (custodies, withdrawals) = (Custodies::default(), TaskTracker::new());
+        let custodies = Custodies::new();
+        let withdrawals = TaskTracker::new();
         withdrawals.close();
         let driver = Driver::new(
             config.identity.clone(),
@@ -277,10 +278,12 @@ impl Client {
         )
         .map_err(cannot_start)?;
         let (running, warning) = (driver.run(received), warn_of_expiry(Arc::clone(&config)));
+        let saving = custodies.clone().save_stranded();
         let driving = async move {
             tokio::select! {
                 biased;
                 () = warning => {}
+                () = saving => {}
                 () = running => {}
             }
         };
@@ -410,7 +413,7 @@ impl Client {
     /// requeues the tasks of its workers. Other leases expire after their TTL. If the client has
     /// sent a take or a swap, the client then acknowledges the outcomes, so that the replicas can
     /// delete them. Putting tuples back takes at most 60 seconds, and the other steps about 8
-    /// seconds.
+    /// seconds. A tuple that may not be back is [saved](crate::guide::clients#cancelling) in a file.
     ///
     /// # Cancel safety
     ///
@@ -428,6 +431,8 @@ impl Client {
             let (sender, mut closed) = oneshot::channel();
             shared.send(Command::Close(sender));
             let _ = shared.commands.answer(&mut closed).await;
+            let custodies = shared.custodies.clone();
+            let _ = shared.blocking(move || custodies.save_rest()).await;
         });
         // If the driver has ended, or if this is a forked process, there is nothing to close.
         if let Ok(closing) = closing {
@@ -435,7 +440,7 @@ impl Client {
         }
     }
 
-    /// Begins to track the tuples that may exist only in this process.
+    /// Leaves it to the caller to save the tuples that may exist only in this process.
     #[doc(hidden)]
     pub fn safekeeper(&self) -> Safekeeper {
         self.shared.custodies.safekeeper()
@@ -445,7 +450,11 @@ impl Client {
     #[doc(hidden)]
     pub fn strand(&self, space: &str, tuple: &crate::tuple::Tuple) {
         if let Ok(space) = SpaceName::new(space) {
-            drop(self.shared.custodies.begin(&space, tuple, None));
+            drop(
+                self.shared
+                    .custodies
+                    .begin(&space, tuple.clone().into(), None),
+            );
         }
     }
 }

@@ -117,7 +117,7 @@ impl<M: Mode> Space<M> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the client puts back what it has taken. Without the right to
-    /// insert, these tuples are lost.
+    /// insert, it [saves](crate::guide::clients#cancelling) these tuples in a file.
     pub async fn take_up_to<Q: Query>(
         &self,
         limit: usize,
@@ -136,7 +136,7 @@ impl<M: Mode> Space<M> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the client puts back what it has taken. Without the right to
-    /// insert, these tuples are lost.
+    /// insert, it [saves](crate::guide::clients#cancelling) these tuples in a file.
     #[doc(hidden)]
     pub async fn take_up_to_and_consume<Q: Query, E>(
         &self,

@@ -417,7 +417,7 @@ impl<M: Mode> Space<M> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the client puts back what it has taken. Without the right to
-    /// insert, these tuples are lost.
+    /// insert, it [saves](crate::guide::clients#cancelling) these tuples in a file.
     pub async fn inp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
         let taken = calls::run(self.take_one::<Q>(query.template(), false)).await?;
         taken.map(|taken| read::<Q>(taken.keep())).transpose()
@@ -443,7 +443,7 @@ impl<M: Mode> Space<M> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the client puts back what it has taken. Without the right to
-    /// insert, these tuples are lost.
+    /// insert, it [saves](crate::guide::clients#cancelling) these tuples in a file.
     pub async fn take<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
         read::<Q>(waited(calls::run(self.take_one::<Q>(query.template(), true)).await?).keep())
     }

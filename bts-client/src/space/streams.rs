@@ -160,7 +160,7 @@ impl<M: Mode> Space<M> {
     /// # Cancel safety
     ///
     /// If the future is dropped, the client puts back what it has taken. Without the right to
-    /// insert, these tuples are lost.
+    /// insert, it [saves](crate::guide::clients#cancelling) these tuples in a file.
     pub async fn take_stream(
         &self,
         query: impl Query,

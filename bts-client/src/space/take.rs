@@ -69,12 +69,12 @@ impl<M: Mode> Space<M> {
     /// `wait` is set. Returns the result of `consume`, or `None` if nothing matches.
     ///
     /// Putting the tuple back needs the right to insert. Without this right, the call fails with
-    /// [`Error::Incomplete`], and the tuple is lost.
+    /// [`Error::Incomplete`], and the client saves the tuple in a file.
     ///
     /// # Cancel safety
     ///
     /// If the future is dropped, the client puts back what it has taken. Without the right to
-    /// insert, these tuples are lost.
+    /// insert, it [saves](crate::guide::clients#cancelling) these tuples in a file.
     #[doc(hidden)]
     pub async fn take_and_consume<Q: Query, T, E>(
         &self,
@@ -240,7 +240,7 @@ impl<M: Mode> Space<M> {
 
     /// Takes exactly this version of an entry. Returns `None` if another client was faster. If the
     /// caller stops waiting and the take still wins, the client puts the tuple back.
-    async fn take_version(&self, found: FoundVersion) -> Result<Option<Taken<M>>, Error> {
+    async fn take_version(&self, mut found: FoundVersion) -> Result<Option<Taken<M>>, Error> {
         // A former member of a sealed space can open an old tuple, but could not seal it again to
         // put it back.
         self.check_member().await?;
@@ -254,7 +254,9 @@ impl<M: Mode> Space<M> {
         };
         let space = self.clone();
         let undelivered = self.entries.shared.undelivered.token();
-        let ticket = self.begin_custody(&found.tuple, stream.clone());
+        // Sharing the tuple avoids a copy of a large value.
+        let tuple = Arc::new(Tuple(std::mem::take(&mut found.tuple.0)));
+        let ticket = self.begin_custody(Arc::clone(&tuple), stream.clone());
         let _awaiting = ticket.awaited();
         let take = |entries: Entries| async move {
             let _undelivered = undelivered;
@@ -265,7 +267,10 @@ impl<M: Mode> Space<M> {
             if !won.as_ref().is_err_and(may_have_won) {
                 ticket.end();
             }
-            Ok(won?.map(|_| Taken::new(space, found, stream)))
+            Ok(won?.map(|_| {
+                found.tuple = Arc::unwrap_or_clone(tuple);
+                Taken::new(space, found, stream)
+            }))
         };
         let rights = self
             .entries
@@ -279,7 +284,7 @@ impl<M: Mode> Space<M> {
         taken
     }
 
-    fn begin_custody(&self, tuple: &Tuple, stream: Option<Stream>) -> Ticket {
+    fn begin_custody(&self, tuple: Arc<Tuple>, stream: Option<Stream>) -> Ticket {
         let stream = stream.map(|(position, bytes)| (position, bytes as Arc<dyn Blocks>));
         let Entries { shared, name, .. } = &self.entries;
         shared.custodies.begin(name, tuple, stream)
@@ -366,7 +371,7 @@ impl<M: Mode> Taken<M> {
         let (mut space, undelivered) = (self.space.without_timeout(), self.undelivered.clone());
         space.entries = space.entries.even_if_sealed();
         let stream = self.stream.take();
-        let ticket = space.begin_custody(&new.tuple, stream.clone());
+        let ticket = space.begin_custody(new.tuple.clone().into(), stream.clone());
         async move {
             let written = loop {
                 match space.encode_and_write(new.clone(), stream.clone()).await {
@@ -394,7 +399,7 @@ impl<M: Mode> Drop for Taken<M> {
         // `spawn` fails in a forked process, whose parent still owns the tuple.
         let _ = self.space.entries.shared.spawn(async move {
             if let Err(error) = writing.await {
-                tracing::warn!(%error, "cannot put back the tuple of a cancelled take");
+                tracing::warn!(%error, "cannot put back the tuple of a cancelled take; saving it");
             }
         });
     }

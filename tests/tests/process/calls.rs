@@ -10,7 +10,9 @@ use bts_client::{Client, Config, Effect, Error, Space, Tuple, template};
 use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::ids::SpaceName;
 use bts_tests::process::{Cluster, Deployment, NetworkConditions, Proxies, TIMEOUT, until};
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use tokio::time::timeout;
 
 use crate::NODE;
@@ -184,15 +186,7 @@ async fn calls_that_wait_for_results_outlast_an_outage() -> Outcome {
 #[tokio::test]
 async fn calls_without_the_right_sign_nothing() -> Outcome {
     let cluster = Cluster::start(NODE, Deployment::new(1, 0, 1).durable(), &[]).await;
-    let config = cluster.deployment().config(0);
-    let mut operator = Operator::connect(&config).await?;
-    let mut change = operator.cluster().unchanged();
-    let rights = SpacePolicy {
-        insert: Allow::Keys([].into()),
-        ..SpacePolicy::default()
-    };
-    change.policy.spaces.insert(SpaceName::new("pay")?, rights);
-    operator.approve(change).await?;
+    let mut operator = forbid_inserts(&cluster, "pay").await?;
     let client = cluster.client(0).await;
     let pay = client.space("pay")?;
     let before = client.space("open")?.out((1,)).await?;
@@ -211,5 +205,62 @@ async fn calls_without_the_right_sign_nothing() -> Outcome {
     change.policy.spaces.clear();
     operator.approve(change).await?;
     pay.out((1,)).await?;
+    Ok(())
+}
+
+async fn forbid_inserts(
+    cluster: &Cluster,
+    space: &str,
+) -> Result<Operator, Box<dyn std::error::Error>> {
+    let mut operator = Operator::connect(&cluster.deployment().config(0)).await?;
+    let mut change = operator.cluster().unchanged();
+    let rights = SpacePolicy {
+        insert: Allow::Keys([].into()),
+        ..SpacePolicy::default()
+    };
+    change.policy.spaces.insert(SpaceName::new(space)?, rights);
+    operator.approve(change).await?;
+    Ok(operator)
+}
+
+#[tokio::test]
+async fn cancelled_takes_without_the_right_to_insert_save_their_tuples() -> Outcome {
+    const TUPLES: usize = 2000;
+    // The test runs itself again, because the environment chooses the directory of the files.
+    if std::env::var_os("BTS_HAS_OWN_STATE").is_none() {
+        let state = tempfile::tempdir()?;
+        let mut again = std::process::Command::new(std::env::current_exe()?);
+        again.args(["--exact", std::thread::current().name().ok_or("no name")?]);
+        again.env("XDG_STATE_HOME", state.path());
+        assert!(again.env("BTS_HAS_OWN_STATE", "1").status()?.success());
+        assert!(state.path().join("bts/taken").exists());
+        return Ok(());
+    }
+    let cluster = Cluster::start(NODE, Deployment::new(1, 0, 1).durable(), &[]).await;
+    let writer = cluster.client(0).await;
+    let tuples = (0..TUPLES).map(|number| ("job", number));
+    writer.space("pay")?.out_all(tuples).await?;
+    forbid_inserts(&cluster, "pay").await?;
+    let taker = cluster.client(0).await;
+    let space = taker.space("pay")?;
+    let mut takes: FuturesUnordered<_> = (0..TUPLES)
+        .map(|_| space.take(template!["job", ?u64]))
+        .collect();
+    let (_, delivered) = takes.next().await.ok_or("no take")??;
+    // Further takes win meanwhile, but nobody receives their tuples.
+    while space.count(template!["job", _]).await? > TUPLES as u64 / 2 {}
+    drop(takes);
+    taker.close().await;
+
+    let left = writer.space("pay")?.rd_all(template!["job", ?u64]).await?;
+    let mut numbers: Vec<_> = left.into_iter().map(|(_, number)| number).collect();
+    numbers.push(delivered);
+    for file in std::fs::read_dir(bts_link::os::xdg::state_dir().join("taken"))? {
+        for line in std::fs::read_to_string(file?.path())?.lines() {
+            numbers.push(line.trim_matches(|it: char| !it.is_numeric()).parse()?);
+        }
+    }
+    numbers.sort_unstable();
+    assert!(numbers.into_iter().eq(0..TUPLES as u64));
     Ok(())
 }

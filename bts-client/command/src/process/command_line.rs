@@ -17,6 +17,10 @@ pub(crate) const SPACE_VARIABLE: &str = "BTS_SPACE";
 const SHELLS: [&str; 11] = [
     "sh", "ash", "bash", "csh", "dash", "fish", "ksh", "mksh", "rbash", "tcsh", "zsh",
 ];
+const SOURCE_EXTENSIONS: [&str; 16] = [
+    "awk", "bash", "jar", "jl", "js", "lua", "m", "mjs", "php", "pl", "py", "R", "r", "rb", "sh",
+    "ts",
+];
 
 #[derive(Clone)]
 pub(crate) struct CommandLine {
@@ -110,6 +114,22 @@ fn shell_scripts(words: &[OsString]) -> impl Iterator<Item = &OsStr> {
     };
     let shells = (0..words.len()).filter(move |index| is_shell(&words[*index]));
     shells.filter_map(|index| script_among(&words[index + 1..]))
+}
+
+/// Returns the programs and source files that the scripts of `sh -c` name. Their other files are often
+/// flags, locks or logs, which change during a run.
+pub(crate) fn code_in_scripts(words: &[OsString]) -> impl Iterator<Item = OsString> {
+    let split = |script: &OsStr| {
+        let operators = [';', '|', '&', '(', ')', '<', '>', '`'];
+        shlex::split(&script.to_str()?.replace(operators, " "))
+    };
+    let is_code = |word: &String| {
+        let extension = Path::new(word).extension().and_then(OsStr::to_str);
+        extension.is_some_and(|extension| SOURCE_EXTENSIONS.contains(&extension))
+            || (word.contains('/') && super::executable::find(word.as_ref()).is_ok())
+    };
+    let words = shell_scripts(words).filter_map(split).flatten();
+    words.filter(is_code).map(OsString::from)
 }
 
 /// Returns the first operand of a shell, if an option before it is `-c`.

@@ -33,6 +33,7 @@ pub(crate) use suggester::Suggester;
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::process::command_line::code_in_scripts;
 use manage::Intervention;
 
 /// A queue of `bts tasks`. The command writes tasks and results as text, or as bytes if they are
@@ -147,7 +148,8 @@ fn with_command(mut queue: Queue, label: &Label, words: &[OsString]) -> Queue {
     if Path::new(program).components().count() > 1 {
         queue = queue.program(program);
     }
-    let files = arguments.iter().filter_map(|argument| file_in(argument));
+    let in_scripts: Vec<_> = code_in_scripts(words).collect();
+    let files = (arguments.iter().chain(&in_scripts)).filter_map(|argument| file_in(argument));
     let queue = files.fold(queue, Queue::argument_file);
     queue.command(words.join("\0".as_ref()).into_encoded_bytes())
 }

@@ -135,6 +135,10 @@ fn shell_map_runs_only_on_workers_with_its_command_and_files() {
     let script = r#"job() { echo a | code bts tasks map resumed --job j --resume -- "$@" 2> log; }
         echo 'echo old' > script; job sh script; echo 'echo new' > script; job sh script; grep -c 'the program changed' log"#;
     step(&site, script, "old\ncode 0\ncode 2\n1\n");
+    // The script of a shell names a source file, and a file that it writes.
+    let script = r#"job() { echo a | code bts tasks map inner --job j --resume -- sh -c 'sh "my job.sh"|cat;date +%N>>ran' 2> log; }
+        echo 'echo old' > 'my job.sh'; touch ran; job; job; echo 'echo new' > 'my job.sh'; job; grep -c 'the program changed' log"#;
+    step(&site, script, "old\ncode 0\nold\ncode 0\ncode 2\n1\n");
 }
 
 const NO_QUEUES: &str = "bts: the space default has no tasks and no workers\n";
