@@ -24,6 +24,7 @@
 //! | `faults`, `stages` | the course of a run |
 //! | `pauses`, `pause_faults` | the programs and the replicas of a run about pauses |
 //! | `sizes` | the programs of a run about cores and memory |
+//! | `retention` | the programs of the run about old results |
 //! | `claims`, `tree` | the programs and the faults of a run about claims, and its ledger |
 
 mod checked;
@@ -43,6 +44,7 @@ mod pauses;
 mod plan;
 mod process;
 mod pushes;
+mod retention;
 mod sizes;
 mod stages;
 mod strangers;
@@ -66,6 +68,15 @@ pub const IS_REPLAYABLE: bool = cfg!(tokio_unstable);
 /// Executes the run of a seed. A panic counts as a violation.
 pub fn run(seed: u64, detail: Detail) -> Report {
     execute(Plan::draw(seed), detail)
+}
+
+/// Checks how long results stay.
+pub fn run_retention() -> Report {
+    let plan = Plan {
+        subject: Subject::Retention,
+        ..Plan::of_round_trips()
+    };
+    execute(plan, Detail::Nothing)
 }
 
 /// Works like [`run`], but each run is about pauses.
@@ -136,6 +147,7 @@ async fn simulate(plan: Plan, detail: Detail) -> Report {
         () = stages::run(&lab), if lab.plan.subject == Subject::Work => None,
         () = pauses::run(&lab), if lab.plan.subject == Subject::Pauses => None,
         () = sizes::run(&lab), if lab.plan.subject == Subject::Sizes => None,
+        () = retention::run(&lab), if lab.plan.subject == Subject::Retention => None,
         () = claims::run(&lab), if lab.plan.subject == Subject::Claims => None,
     };
     let ledger = lab.ledger();

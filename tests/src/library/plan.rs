@@ -98,6 +98,8 @@ pub(super) enum Subject {
     Sizes,
     /// Only claims and commits.
     Claims,
+    /// Only the removal of old results. No seed draws this subject.
+    Retention,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

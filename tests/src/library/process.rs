@@ -25,6 +25,8 @@ pub(super) struct Process {
     /// The name of its client.
     pub(super) name: &'static str,
     began: Instant,
+    /// How far the wall clock is ahead.
+    lead: Mutex<Duration>,
     rng: Mutex<Rng>,
     state: Mutex<State>,
     crashed: Notify,
@@ -54,6 +56,7 @@ impl Process {
             number,
             name,
             began,
+            lead: Mutex::default(),
             rng: Mutex::new(rng),
             state: Mutex::new(State::Awake),
             crashed: Notify::new(),
@@ -73,6 +76,10 @@ impl Process {
             output = running => output.ok(),
             () = self.crashed.notified() => None,
         }
+    }
+
+    pub(super) fn advance_clock(&self, by: Duration) {
+        *self.lead.lock().expect("not poisoned") += by;
     }
 
     pub(super) fn is_awake(&self) -> bool {
@@ -115,7 +122,8 @@ impl SimulatedHost for Process {
     fn since_1970(&self) -> Duration {
         // Real processes do not start in the same microsecond, from which they derive their
         // sessions.
-        EPOCH + self.uptime() + Duration::from_micros(self.number as u64)
+        let lead = *self.lead.lock().expect("not poisoned");
+        EPOCH + lead + self.uptime() + Duration::from_micros(self.number as u64)
     }
 
     fn seed(&self) -> [u8; 32] {

@@ -51,6 +51,11 @@ fn library_worker_polls_again_soon_after_an_outage() {
     assert_eq!(library::run(30, Detail::Nothing).violation, None);
 }
 
+#[test]
+fn library_removes_read_results_after_their_time() {
+    assert_eq!(library::run_retention().violation, None);
+}
+
 ///
 #[test]
 fn library_claims_count_each_node_once() {
