@@ -25,7 +25,7 @@ use crate::text::show_tuple;
 use crate::tuple::{Field, Tuple};
 
 /// The tuples in custody.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Custodies(Arc<Held>);
 
 #[derive(Debug, Default)]
@@ -37,8 +37,6 @@ struct Held {
     /// Is locked while the client writes files, so that `close` waits for them.
     saving: Mutex<()>,
     has_safekeeper: AtomicBool,
-    /// A forked process saves nothing, because its parent still owns the tuples.
-    process: u32,
 }
 
 /// The bytes of a field that may not fit into memory.
@@ -87,12 +85,6 @@ pub struct Safekeeper {
 }
 
 impl Custodies {
-    pub(crate) fn new() -> Self {
-        let mut held = Held::default();
-        held.process = host::process_id();
-        Self(Arc::new(held))
-    }
-
     pub(crate) fn safekeeper(&self) -> Safekeeper {
         self.0.has_safekeeper.store(true, Ordering::Relaxed);
         Safekeeper {
@@ -154,7 +146,7 @@ impl Custodies {
 
 impl Held {
     fn save(&self, is_due: impl Fn(&Item) -> bool) {
-        if self.has_safekeeper.load(Ordering::Relaxed) || self.process != host::process_id() {
+        if self.has_safekeeper.load(Ordering::Relaxed) {
             return;
         }
         let _saving = lock(&self.saving);
@@ -169,13 +161,6 @@ impl Held {
         let mut items = lock(&self.items);
         let due = items.extract_if(.., |_, item| is_due(item));
         due.map(|(_, item)| item).collect()
-    }
-}
-
-impl Drop for Held {
-    /// Covers a program that ends without closing its client.
-    fn drop(&mut self) {
-        self.save(|_| true);
     }
 }
 

@@ -96,6 +96,8 @@ mod work;
 pub use access::Access;
 pub use bts_core::ids::{BadPublicKey, PublicKey, ReplicaId};
 pub use bts_link::Route;
+#[doc(hidden)]
+pub use client::weak::WeakClient;
 pub use client::{Client, ReplicaStatus};
 pub use config::Config;
 #[doc(hidden)]

@@ -110,7 +110,6 @@ class Client:
         """
         if self._native:
             wait(self._native.close())
-        _calls.open_clients.pop(self, None)
 
     def __enter__(self) -> Client:
         return self._start()
@@ -123,7 +122,7 @@ class Client:
 
     def _start(self) -> Client:
         if not self._native:
-            self._native = _calls.open_clients[self] = wait(_native.connect(_calls.runtime(), self._config, self._waits))
+            self._native = wait(_native.connect(_calls.runtime(), self._config, self._waits))
         return self
 
     def _connected(self) -> _native.Client:

@@ -13,9 +13,6 @@ from . import _native
 _numbers = itertools.count()
 _event_loops: "weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters]" = weakref.WeakKeyDictionary()
 
-open_clients: "weakref.WeakKeyDictionary[Any, _native.Client]" = weakref.WeakKeyDictionary()
-os.register_at_fork(after_in_child=open_clients.clear)
-
 
 def runtime() -> _native.Runtime:
     return _runtime_of(os.getpid())
@@ -66,5 +63,5 @@ def _runtime_of(process: int) -> _native.Runtime:
 @atexit.register
 def _close_clients() -> None:
     # After Ctrl-C, a client may still have to put back a tuple.
-    for client in list(open_clients.values()):
-        wait(client.close())
+    if _runtime_of.cache_info().currsize:
+        wait(runtime().close_clients())

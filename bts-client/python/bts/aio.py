@@ -123,7 +123,6 @@ class Client:
         """
         if self._native:
             await wait_async(self._native.close())
-        _calls.open_clients.pop(self, None)
 
     async def __aenter__(self) -> Client:
         return await self._start()
@@ -139,7 +138,7 @@ class Client:
 
     async def _start(self) -> Client:
         if not self._native:
-            self._native = _calls.open_clients[self] = await wait_async(_native.connect(_calls.runtime(), self._config, self._waits))
+            self._native = await wait_async(_native.connect(_calls.runtime(), self._config, self._waits))
         return self
 
     def _connected(self) -> _native.Client:

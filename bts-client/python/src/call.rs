@@ -12,7 +12,8 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use bts_client::WeakClient;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 use pyo3::IntoPyObjectExt;
@@ -40,6 +41,7 @@ type Conversion = dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send;
 pub(crate) struct Runtime {
     tokio: &'static tokio::runtime::Runtime,
     process: u32,
+    clients: &'static Mutex<Vec<WeakClient>>,
 }
 
 /// A Rust future that Python can poll, wait for or cancel. It makes progress only while it is
@@ -89,11 +91,27 @@ impl Runtime {
         Ok(Self {
             tokio,
             process: std::process::id(),
+            clients: Box::leak(Box::default()),
+        })
+    }
+
+    /// Closes all clients of this process, also those whose Python objects are gone.
+    fn close_clients(&self) -> Call {
+        let clients = std::mem::take(&mut *lock(self.clients));
+        self.call(async {
+            join_all(clients.into_iter().map(WeakClient::close)).await;
+            Ok(())
         })
     }
 }
 
 impl Runtime {
+    pub(crate) fn close_at_exit(self, client: &bts_client::Client) {
+        let mut clients = lock(self.clients);
+        clients.retain(|client| !client.has_ended());
+        clients.push(client.downgrade());
+    }
+
     pub(crate) fn call<T>(
         self,
         future: impl Future<Output = Result<T, Failure>> + Send + 'static,

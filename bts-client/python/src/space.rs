@@ -68,6 +68,7 @@ pub(crate) fn connect(
         } else {
             bts_client::Client::start(Config::load(config)?)?
         };
+        runtime.close_at_exit(&client);
         Ok(Client { runtime, client })
     }))
 }

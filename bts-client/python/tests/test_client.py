@@ -169,6 +169,22 @@ def test_ctrl_c_ends_a_blocked_take(script, space, name):
     assert process.wait() == 0 and space.rdp("interrupted")
 
 
+@pytest.mark.parametrize("size", [10, 60_000])
+def test_exit_puts_back_the_cancelled_takes_of_a_forgotten_client(script, space, name, size):
+    space.out_all(("job", "v" * size) for _ in range(40))
+    process = script("""
+        import asyncio, bts.aio, sys, time
+        async def main():
+            space = (await bts.aio.connect()).space(sys.argv[1])
+            takes = [asyncio.create_task(space.take("job", str)) for _ in range(40)]
+            await asyncio.wait(takes, return_when=asyncio.FIRST_COMPLETED)
+            time.sleep(0.1)
+            print(sum(not it.cancel() for it in takes))
+        asyncio.run(main())
+    """, name)
+    assert int(process.communicate()[0]) + space.count("job", ...) == 40
+
+
 def write_from_child(name):
     with bts.connect() as client:
         client.space(name).out("child")

@@ -5,6 +5,7 @@ pub(crate) mod combining;
 pub(crate) mod local_queues;
 mod parked;
 pub(crate) mod transfers;
+pub(crate) mod weak;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use bts_link::escape::printable;
 use tokio::runtime;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::access::now_us;
@@ -91,6 +93,8 @@ pub(crate) struct Shared {
     /// tuple, or until the tuple is back in the space.
     pub(crate) undelivered: TaskTracker,
     pub(crate) custodies: Custodies,
+    /// Is cancelled when the driver has ended. In an `Arc` for the same reason as in [`Shutdown`].
+    ended: Arc<CancellationToken>,
     /// Tracks the withdrawals from barriers. It is closed, so that a wait ends whenever it is empty.
     pub(crate) withdrawals: TaskTracker,
     /// The pending increments of counters, and the pending appends to logs.
@@ -265,7 +269,7 @@ impl Client {
         });
         let table = Arc::new(ConnectionTable::new(config.cluster.clone()));
         let (commands, received) = Commands::channel();
-        let custodies = Custodies::new();
+        let custodies = Custodies::default();
         let withdrawals = TaskTracker::new();
         withdrawals.close();
         let driver = Driver::new(
@@ -279,6 +283,9 @@ impl Client {
         .map_err(cannot_start)?;
         let (running, warning) = (driver.run(received), warn_of_expiry(Arc::clone(&config)));
         let saving = custodies.clone().save_stranded();
+        let ended = Arc::new(CancellationToken::new());
+        let ending = CancellationToken::clone(&ended).drop_guard();
+        let held = custodies.clone();
         let driving = async move {
             tokio::select! {
                 biased;
@@ -286,6 +293,8 @@ impl Client {
                 () = saving => {}
                 () = running => {}
             }
+            let _ = host::blocking(&runtime::Handle::current(), move || held.save_rest()).await;
+            drop(ending);
         };
         let shared = Arc::new(Shared {
             config,
@@ -296,6 +305,7 @@ impl Client {
             shutdown: Shutdown::default(),
             undelivered: TaskTracker::new(),
             custodies,
+            ended,
             withdrawals,
             additions: Queues::default(),
             appends: Queues::default(),
@@ -431,12 +441,11 @@ impl Client {
             let (sender, mut closed) = oneshot::channel();
             shared.send(Command::Close(sender));
             let _ = shared.commands.answer(&mut closed).await;
-            let custodies = shared.custodies.clone();
-            let _ = shared.blocking(move || custodies.save_rest()).await;
         });
         // If the driver has ended, or if this is a forked process, there is nothing to close.
         if let Ok(closing) = closing {
             let _ = closing.await;
+            self.shared.ended.cancelled().await;
         }
     }
 
