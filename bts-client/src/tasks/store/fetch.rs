@@ -7,6 +7,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 
+use bts_link::os::durable;
 use futures_util::{StreamExt, stream};
 use lru::LruCache;
 use sha2::{Digest, Sha256};
@@ -30,6 +31,9 @@ const CACHED_FILES_MAX: usize = 256;
 const CACHED_LIMITS_MAX: u64 = 4;
 /// Number of stored files, each at most as large as a pack, that are downloaded concurrently.
 const SMALL_FILES_AT_ONCE: usize = 16;
+/// This many files of a pack are written before the first of them is synced, so that they share one
+/// commit of the file system's journal.
+const SYNCED_TOGETHER: usize = 32;
 
 /// A worker's LRU cache of shared files, keyed by reference and hash. The copies are anonymous
 /// temporary files.
@@ -139,8 +143,11 @@ impl Download<'_> {
             local = self.save(&file, local).await?;
         }
         let (packed, is_durable) = (file.packed, self.is_durable());
-        self.write(&file, move || finish(&local, &packed, is_durable))
-            .await
+        let finish = move || {
+            write_attributes(&local, &packed)?;
+            if is_durable { local.sync_all() } else { Ok(()) }
+        };
+        self.write(&file, finish).await
     }
 
     async fn pack(self, files: Vec<MissingFile>) -> Result<(), Unusable> {
@@ -160,17 +167,12 @@ impl Download<'_> {
                 read.map_err(|error| unusable(error, first))?
             }
         };
-        let (pack, is_durable) = (Arc::new(pack), self.is_durable());
-        // Concurrent syncs share the commits of the file system's journal.
-        let threads = if is_durable { FILES_AT_ONCE } else { 1 };
-        let shares = files.chunks(files.len().div_ceil(threads));
-        let unpack = |files: Vec<MissingFile>| {
-            let pack = Arc::clone(&pack);
-            let create = move |file| create_from_pack(&pack, file, is_durable);
-            let create_all = move || files.into_iter().try_for_each(create);
-            async move { self.queue.entries().shared.blocking(create_all).await? }
+        let is_durable = self.is_durable();
+        let unpack = move || {
+            let mut groups = files.chunks(SYNCED_TOGETHER);
+            groups.try_for_each(|group| create_from_pack(&pack, group, is_durable))
         };
-        each(shares.map(<[_]>::to_vec).collect(), threads, unpack).await
+        self.queue.entries().shared.blocking(unpack).await?
     }
 
     /// Returns the worker's copy of the stored file that holds a shared file.
@@ -269,22 +271,26 @@ fn hash_of_stored(packed: &ManifestEntry) -> Option<[u8; 32]> {
 }
 
 /// Blocks.
-fn create_from_pack(pack: &[u8], file: MissingFile, is_durable: bool) -> Result<(), Unusable> {
-    let bytes = (file.packed.extent).and_then(|extent| pack.get(extent.range()));
-    let bytes = bytes.filter(|bytes| Sha256::digest(bytes)[..] == file.packed.sha256);
-    let bytes = bytes.ok_or_else(|| mismatch(&file))?;
-    let (directory, name) = &file.place;
-    let written = directory.create_file(name).and_then(|mut local| {
-        local.write_all(bytes)?;
-        finish(&local, &file.packed, is_durable)
-    });
-    Ok(written.map_err(Error::file("write", &file.path))?)
-}
-
-/// Blocks.
-fn finish(local: &File, packed: &ManifestEntry, is_durable: bool) -> io::Result<()> {
-    write_attributes(local, packed)?;
-    if is_durable { local.sync_all() } else { Ok(()) }
+fn create_from_pack(pack: &[u8], files: &[MissingFile], is_durable: bool) -> Result<(), Unusable> {
+    let create = |file: &MissingFile| -> Result<File, Unusable> {
+        let bytes = (file.packed.extent).and_then(|extent| pack.get(extent.range()));
+        let bytes = bytes.filter(|bytes| Sha256::digest(bytes)[..] == file.packed.sha256);
+        let bytes = bytes.ok_or_else(|| mismatch(file))?;
+        let (directory, name) = &file.place;
+        let written = directory.create_file(name).and_then(|mut local| {
+            local.write_all(bytes)?;
+            write_attributes(&local, &file.packed).map(|()| local)
+        });
+        Ok(written.map_err(Error::file("write", &file.path))?)
+    };
+    let created: Vec<_> = files.iter().map(create).collect::<Result<_, _>>()?;
+    if is_durable {
+        created.iter().for_each(durable::begin_sync);
+        for (local, file) in created.iter().zip(files) {
+            local.sync_all().map_err(Error::file("write", &file.path))?;
+        }
+    }
+    Ok(())
 }
 
 fn mismatch(file: &MissingFile) -> Unusable {

@@ -136,6 +136,14 @@ pub fn sync(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Starts the writeback of a file that will soon be synced, without waiting. Linux otherwise
+/// allocates the blocks of each file in a journal commit of its own.
+pub fn begin_sync(file: &File) {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+    let _ = file;
+}
+
 /// Makes `root` durable, and the files and directories that have these names relative to it.
 pub fn sync_tree<'a>(root: &Path, names: impl Iterator<Item = &'a Path>) -> io::Result<()> {
     let mut names: BTreeSet<_> = names.flat_map(Path::ancestors).collect();
