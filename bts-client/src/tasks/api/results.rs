@@ -72,10 +72,9 @@ where
             .into_iter()
             .map(|template| queue.list(template));
         let ordinary = stream::iter(ordinary.collect::<Vec<_>>()).flatten();
-        let all = without_superseded(queue, ordinary)
-            .chain(list_checked(queue, finished_checked(queue)))
-            .boxed();
-        read_all(queue.clone(), all)
+        let checked = list_checked(queue, finished_checked(queue));
+        let all = stream::select(without_superseded(queue, ordinary), checked);
+        read_all(queue.clone(), all.boxed())
     }
 
     /// Returns the finished tasks like [`results`](Self::results), and then each task that finishes
