@@ -93,7 +93,7 @@ pub(crate) struct Shared {
     /// tuple, or until the tuple is back in the space.
     pub(crate) undelivered: TaskTracker,
     pub(crate) custodies: Custodies,
-    /// Is cancelled when the driver has ended. In an `Arc` for the same reason as in [`Shutdown`].
+    /// Is cancelled when the client has closed. In an `Arc` for the same reason as in [`Shutdown`].
     ended: Arc<CancellationToken>,
     /// Tracks the withdrawals from barriers. It is closed, so that a wait ends whenever it is empty.
     pub(crate) withdrawals: TaskTracker,
@@ -441,11 +441,13 @@ impl Client {
             let (sender, mut closed) = oneshot::channel();
             shared.send(Command::Close(sender));
             let _ = shared.commands.answer(&mut closed).await;
+            let custodies = shared.custodies.clone();
+            let _ = shared.blocking(move || custodies.save_rest()).await;
+            shared.ended.cancel();
         });
         // If the driver has ended, or if this is a forked process, there is nothing to close.
         if let Ok(closing) = closing {
             let _ = closing.await;
-            self.shared.ended.cancelled().await;
         }
     }
 
