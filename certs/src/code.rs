@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use bts_core::ids::PublicKey;
 use bts_link::cluster::check_address;
+use bts_link::text::unwrap_word;
 use bts_link::{Role, is_usable_name};
 use data_encoding::BASE32_DNSSEC;
 use sha2::{Digest, Sha256};
@@ -89,7 +90,12 @@ impl FromStr for JoinCode {
     type Err = JoinCodeError;
 
     fn from_str(text: &str) -> Result<Self, JoinCodeError> {
-        let (role, name, encoded) = match text.split('/').collect::<Vec<_>>()[..] {
+        let mut parts: Vec<_> = unwrap_word(text).split('/').map(String::from).collect();
+        // Only the name and the address may contain capitals.
+        for index in [0, parts.len() - 1] {
+            parts[index].make_ascii_lowercase();
+        }
+        let (role, name, encoded) = match parts.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             ["replica", name, address, key] => (JoinRole::Replica(address.into()), name, key),
             ["client", name, key] => (JoinRole::Client, name, key),
             _ => return Err(JoinCodeError::Damaged),
@@ -98,7 +104,7 @@ impl FromStr for JoinCode {
         let key = PublicKey(*bytes.first_chunk().ok_or(JoinCodeError::Damaged)?);
         let code = Self::new(role, name, key)?;
         // Formatting computes the checksum again, so this comparison verifies it.
-        if code.to_string() == text {
+        if code.to_string() == parts.join("/") {
             Ok(code)
         } else {
             Err(JoinCodeError::Damaged)
@@ -109,6 +115,14 @@ impl FromStr for JoinCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn code_survives_e_mail() {
+        let code = JoinCode::new(JoinRole::Client, "Ann", PublicKey([7; 32])).expect("a name");
+        let key = code.to_string()["client/Ann/".len()..].to_uppercase();
+        let pasted = format!(" Client/Ann/{}\r\n> {}\u{a0}", &key[..9], &key[9..]);
+        assert_eq!(pasted.parse(), Ok(code));
+    }
 
     #[test]
     fn code_name_that_would_leave_the_directory_is_refused() {

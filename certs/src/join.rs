@@ -78,8 +78,9 @@ impl Member {
         let stem = role.kind().name();
         let file = key_path(dir, stem);
         let key = if file.exists() {
-            PrivateKey::from_pem(&read(file.clone())?).ok_or(LoadError::NoKey {
+            PrivateKey::from_pem(&read(file.clone())?).map_err(|why| LoadError::Pem {
                 file: file.display().to_string(),
+                why,
             })?
         } else {
             PrivateKey::generate()
@@ -222,7 +223,7 @@ impl Member {
             why: match error {
                 LoadError::Untrusted { source, .. } => source.to_string(),
                 LoadError::Mismatch { .. } => format!(
-                    "the first certificate in the file is not for the key of {}",
+                    "no certificate in the file is for the key of {}",
                     self.code.name
                 ),
                 other => other.to_string(),

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use bts_core::ids::PublicKey;
 use bts_link::LocalIdentity;
 use ed25519_dalek::SigningKey;
-use ed25519_dalek::pkcs8::{DecodePrivateKey, EncodePrivateKey, KeypairBytes};
+use ed25519_dalek::pkcs8::{EncodePrivateKey, KeypairBytes};
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, KeyUsagePurpose};
 
@@ -22,9 +22,9 @@ impl PrivateKey {
         Self(SigningKey::from_bytes(&bts_link::random()))
     }
 
-    /// Reads a key in PKCS #8. Returns `None` if the text is not an Ed25519 key.
-    pub fn from_pem(pem: &str) -> Option<Self> {
-        SigningKey::from_pkcs8_pem(pem).ok().map(Self)
+    /// Reads a key in PKCS #8. The error says why the text is not an Ed25519 key.
+    pub fn from_pem(pem: &str) -> Result<Self, String> {
+        bts_link::pem::signing_key(pem.as_bytes()).map(Self)
     }
 
     /// Returns the key in version 1 of PKCS #8. OpenSSL 3.0 cannot read version 2, which also has

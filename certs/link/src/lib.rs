@@ -22,6 +22,7 @@ mod local;
 pub mod os;
 mod poller;
 pub mod telemetry;
+pub mod text;
 pub mod toml_file;
 mod transport;
 
@@ -33,6 +34,7 @@ pub use files::{Download, Exchange, FileLink, PendingReply, ask_all};
 pub use identity::authority::{
     ChainError, authority_warnings, describe_authority, read_authorities,
 };
+pub use identity::pem;
 pub use identity::{CertificateError, Identity, Role, from_hex, hex, is_usable_name, replica_name};
 pub use local::{LoadError, LocalIdentity};
 pub use poller::{PollError, Poller};

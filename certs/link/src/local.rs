@@ -12,13 +12,12 @@ use std::time::SystemTime;
 
 use bts_core::ids::PublicKey;
 use ed25519_dalek::SigningKey;
-use ed25519_dalek::pkcs8::{DecodePrivateKey, EncodePrivateKey};
-use rustls::pki_types::pem::PemObject;
+use ed25519_dalek::pkcs8::EncodePrivateKey;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use crate::cluster::Cluster;
 use crate::identity::authority::{self, ChainError};
-use crate::identity::{CertificateError, ISSUER_WARNING_DAYS, Identity, Role, Validity};
+use crate::identity::{CertificateError, ISSUER_WARNING_DAYS, Identity, Role, Validity, pem};
 
 /// Maximum size of a PEM file, in bytes.
 const PEM_BYTES_MAX: u64 = 1 << 20;
@@ -43,10 +42,8 @@ pub enum LoadError {
     Read { file: String, source: io::Error },
     #[error("{file} is too large to be a certificate or key")]
     TooLarge { file: String },
-    #[error("{file} contains no PEM certificate (-----BEGIN CERTIFICATE-----)")]
-    NoCertificate { file: String },
-    #[error("{file} contains no Ed25519 private key in PEM (-----BEGIN PRIVATE KEY-----)")]
-    NoKey { file: String },
+    #[error("{file} cannot be used: {why}")]
+    Pem { file: String, why: String },
     #[error("{file} cannot be used: {source}")]
     Certificate {
         file: String,
@@ -111,7 +108,7 @@ impl LocalIdentity {
             return Ok(false);
         };
         let source = Source::read(file)?;
-        let (chain, subject) = source.subject()?;
+        let (chain, subject) = source.subject(Some(&self.identity.key))?;
         if chain == self.chain {
             return Ok(false);
         }
@@ -183,9 +180,10 @@ impl LocalIdentity {
     }
 
     fn assemble(certificate: &Source, key: &Source) -> Result<Self, LoadError> {
-        let (chain, identity) = certificate.subject()?;
-        let signing_key = key.signing_key()?;
-        if signing_key.verifying_key().to_bytes() != identity.key {
+        let signing_key = pem::signing_key(&key.text).map_err(|why| key.invalid(why))?;
+        let public = signing_key.verifying_key().to_bytes();
+        let (chain, identity) = certificate.subject(Some(&public))?;
+        if public != identity.key {
             return Err(LoadError::Mismatch {
                 certificate: certificate.name.clone(),
                 key: key.name.clone(),
@@ -203,13 +201,15 @@ impl LocalIdentity {
 impl Identity {
     /// Works like [`load`](Self::load), with a text instead of a file.
     pub fn from_pem(pem: &str) -> Result<Self, LoadError> {
-        let subject = Source::given(GIVEN, pem.as_bytes()).subject();
+        let subject = Source::given(GIVEN, pem.as_bytes()).subject(None);
         subject.map(|(_, identity)| identity)
     }
 
     /// Reads the subject of the certificate in a PEM file. Checks neither issuer nor validity.
     pub fn load(path: &Path) -> Result<Self, LoadError> {
-        Source::read(path)?.subject().map(|(_, identity)| identity)
+        Source::read(path)?
+            .subject(None)
+            .map(|(_, identity)| identity)
     }
 }
 
@@ -248,41 +248,22 @@ impl Source {
         Ok(Self { name: file, text })
     }
 
-    /// Returns the certificate chain and its subject.
-    fn subject(&self) -> Result<(Vec<CertificateDer<'static>>, Identity), LoadError> {
-        let chain = self.certificates()?;
-        let file = || self.name.clone();
-        let leaf = chain
-            .first()
-            .ok_or_else(|| LoadError::NoCertificate { file: file() })?;
-        let identity = Identity::from_der(leaf);
-        let identity = identity.map_err(|source| LoadError::Certificate {
-            file: file(),
+    /// Returns the certificate chain and its subject, which is `key` if the chain has this key.
+    fn subject(
+        &self,
+        key: Option<&[u8; 32]>,
+    ) -> Result<(Vec<CertificateDer<'static>>, Identity), LoadError> {
+        let chain = pem::certificates(&self.text, key).map_err(|why| self.invalid(why))?;
+        let identity = Identity::from_der(&chain[0]).map_err(|source| LoadError::Certificate {
+            file: self.name.clone(),
             source,
         })?;
         Ok((chain, identity))
     }
 
-    fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, LoadError> {
-        let missing = || LoadError::NoCertificate {
-            file: self.name.clone(),
-        };
-        let certificates: Vec<_> = CertificateDer::pem_slice_iter(&self.text)
-            .collect::<Result<_, _>>()
-            .map_err(|_| missing())?;
-        if certificates.is_empty() {
-            Err(missing())
-        } else {
-            Ok(certificates)
-        }
-    }
-
-    fn signing_key(&self) -> Result<SigningKey, LoadError> {
-        let missing = || LoadError::NoKey {
-            file: self.name.clone(),
-        };
-        let der = PrivatePkcs8KeyDer::from_pem_slice(&self.text).map_err(|_| missing())?;
-        SigningKey::from_pkcs8_der(der.secret_pkcs8_der()).map_err(|_| missing())
+    fn invalid(&self, why: String) -> LoadError {
+        let file = self.name.clone();
+        LoadError::Pem { file, why }
     }
 }
 

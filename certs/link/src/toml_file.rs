@@ -53,7 +53,8 @@ impl TomlFile {
                 bytes.len()
             )));
         }
-        let text = fs::read_to_string(path).map_err(|error| failed(error.to_string()))?;
+        let bytes = fs::read(path).map_err(|error| failed(error.to_string()))?;
+        let text = crate::text::decode(&bytes).map_err(|error| failed(error.to_string()))?;
         Ok(Self::given(path, text))
     }
 

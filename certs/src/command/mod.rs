@@ -17,7 +17,6 @@ use crate::directory::{DirectoryError, Existing};
 use bts_link::CertificateError;
 use clap::{CommandFactory, FromArgMatches};
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use time::OffsetDateTime;
 
 use args::{Cli, Command};
@@ -27,8 +26,8 @@ use args::{Cli, Command};
 enum Failure {
     #[error(transparent)]
     Directory(#[from] DirectoryError),
-    #[error("{} contains no PEM certificate", .0.display())]
-    NoCertificate(PathBuf),
+    #[error("{} cannot be used: {}", .0.display(), .1)]
+    NoCertificate(PathBuf, String),
     #[error("{}: {source}", file.display())]
     Certificate {
         file: PathBuf,
@@ -88,7 +87,8 @@ fn read_certificate(file: &Path) -> Result<CertificateDer<'static>, Failure> {
         file: file.into(),
         source,
     })?;
-    CertificateDer::from_pem_slice(&text).map_err(|_| Failure::NoCertificate(file.into()))
+    let chain = bts_link::pem::certificates(&text, None);
+    Ok((chain.map_err(|why| Failure::NoCertificate(file.into(), why))?).swap_remove(0))
 }
 
 fn hint(failure: &Failure) -> &'static str {
@@ -101,7 +101,7 @@ fn hint(failure: &Failure) -> &'static str {
 impl Failure {
     fn exit_code(&self) -> u8 {
         match self {
-            Self::NoCertificate(_) | Self::Certificate { .. } => 2,
+            Self::NoCertificate(..) | Self::Certificate { .. } => 2,
             Self::Directory(
                 DirectoryError::Code(_)
                 | DirectoryError::Reserved(_)

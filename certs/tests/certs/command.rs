@@ -52,7 +52,7 @@ fn command_bad_input_exits_2_and_names_the_cause() {
         ),
         ("cluster new --replicas 1 --clients a,a", "too similar"),
         ("cluster new --replicas 1 --operators=", "not a valid name"),
-        ("show junk", "no PEM certificate"),
+        ("show junk", "no PEM block (-----BEGIN CERTIFICATE-----)"),
         ("frobnicate", "frobnicate"),
     ] {
         expect_failure(&directory, line, 2, cause);

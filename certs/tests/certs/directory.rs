@@ -104,7 +104,7 @@ fn directory_load_errors_name_the_file() {
     let key = directory::key_path(path, "w1");
     let good = fs::read(&key).expect("a key");
     fs::write(&key, "").expect("written");
-    assert!(error("w1").contains("w1.key contains no Ed25519 private key"));
+    assert!(error("w1").contains("w1.key cannot be used: it contains no PEM block"));
     fs::write(&key, vec![b'x'; 2 << 20]).expect("written");
     assert!(error("w1").contains("w1.key is too large"));
     fs::copy(directory::key_path(path, "replica-0"), &key).expect("copied");

@@ -71,10 +71,14 @@ fn local_parts_that_do_not_belong_together_are_refused() {
     assert_matches!(mixed, Err(LoadError::Mismatch { .. }));
     assert_matches!(
         load(&certificate, &certificate),
-        Err(LoadError::NoKey { .. })
+        Err(LoadError::Pem { why, .. }) if why.ends_with("instead of PRIVATE KEY")
     );
     let only_keys = load(&key.to_pem(), &key.to_pem());
-    assert_matches!(only_keys, Err(LoadError::NoCertificate { .. }));
+    assert_matches!(only_keys, Err(LoadError::Pem { why, .. }) if why.ends_with("instead of CERTIFICATE"));
+    let other = PrivateKey::generate().self_signed("other");
+    let unordered = format!("\u{feff}{other}{certificate}{}", key.to_pem());
+    let loaded = load(&unordered, &unordered).expect("the key selects the leaf");
+    assert_eq!(loaded.identity().key, key.public().0);
 }
 
 #[test]

@@ -45,7 +45,7 @@ impl Hosts {
     /// Writes the certificate of a host to `new.crt`.
     fn certify(&self, host: &str, role: &str) -> Outcome {
         let key = fs::read_to_string(self.home(host).join(format!("bts/{role}.key")))?;
-        let key = PrivateKey::from_pem(&key).ok_or("no key")?;
+        let key = PrivateKey::from_pem(&key)?;
         Ok(fs::write(
             self.home(host).join("new.crt"),
             self.authority.issue(&key),

@@ -13,7 +13,6 @@ use ed25519_dalek::VerifyingKey;
 use ed25519_dalek::pkcs8::DecodePublicKey;
 use ring::digest::{SHA256, digest};
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage, anchor_from_trusted_cert};
 use x509_parser::parse_x509_certificate;
@@ -47,11 +46,7 @@ pub(crate) fn verify(
 
 /// Returns the certificates in a PEM text as DER. The error says why they are not CA certificates.
 pub fn read_authorities(pem: &[u8]) -> Result<BTreeSet<Vec<u8>>, String> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let all = all.unwrap_or_default();
-    if all.is_empty() {
-        return Err("it contains no PEM certificate (-----BEGIN CERTIFICATE-----)".into());
-    }
+    let all = super::pem::certificates(pem, None)?;
     for der in &all {
         let parsed = parse_x509_certificate(der);
         let (_, parsed) = parsed.map_err(|_| "it contains a certificate that is not X.509")?;

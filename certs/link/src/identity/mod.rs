@@ -4,6 +4,7 @@
 //! subject name. Weak Ed25519 keys are refused, because anybody can forge their signatures.
 
 pub(crate) mod authority;
+pub mod pem;
 
 use std::fmt;
 use std::time::{Duration, SystemTime};

@@ -199,7 +199,7 @@ fn certify(
         "alice",
     ] {
         let key = fs::read_to_string(site.file(&format!("{member}.key")))?;
-        let key = PrivateKey::from_pem(&key).ok_or("no key")?;
+        let key = PrivateKey::from_pem(&key)?;
         fs::write(
             site.file("new.crt"),
             authority.issue_for(&key, members.clone()),

@@ -382,7 +382,7 @@ async fn operations_certificates_warn_and_are_renewed_without_a_restart() -> Out
         let end = SystemTime::now() + Duration::from_secs(seconds);
         for name in ["replica-0", "ann", "alice", "bob"] {
             let key = fs::read_to_string(site.file(&format!("{name}.key")))?;
-            let key = PrivateKey::from_pem(&key).ok_or("no key")?;
+            let key = PrivateKey::from_pem(&key)?;
             fs::write(site.file("new.crt"), authority.issue_for(&key, start..end))?;
             fs::rename(site.file("new.crt"), site.file(&format!("{name}.crt")))?;
         }

@@ -1,0 +1,79 @@
+//! Decodes the text that people save, type or paste.
+
+/// Why bytes are not text.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line} {problem}")]
+pub struct TextError {
+    line: u64,
+    problem: &'static str,
+}
+
+/// Returns the text of a file in UTF-8, without a byte-order mark.
+pub fn decode(bytes: &[u8]) -> Result<&str, TextError> {
+    decode_from(1, bytes)
+}
+
+/// Returns a line without its line end and a byte-order mark, or `None` if the line is blank. Each
+/// line may have a mark, because people concatenate files.
+pub fn decode_line(number: u64, bytes: &[u8]) -> Result<Option<&str>, TextError> {
+    let line = decode_from(number, bytes)?.trim_end_matches(['\r', '\n']);
+    if line.contains('\r') {
+        return Err(TextError {
+            line: number,
+            problem: "contains a carriage return: end each line with LF or CRLF",
+        });
+    }
+    Ok(Some(line).filter(|line| !line.trim().is_empty()))
+}
+
+/// Returns the lines that are not blank, with their numbers.
+pub fn lines(bytes: &[u8]) -> impl Iterator<Item = Result<(u64, &str), TextError>> {
+    let numbered = (1..).zip(bytes.split(|byte| *byte == b'\n'));
+    numbered.filter_map(|(number, line)| {
+        let line = decode_line(number, line).transpose()?;
+        Some(line.map(|line| (number, line)))
+    })
+}
+
+/// Removes what e-mail and chat add to a single word: white space, line breaks and quotation marks.
+pub fn unwrap_word(text: &str) -> String {
+    let is_added = |c: char| c.is_whitespace() || ">`\u{ad}\u{200b}\u{feff}".contains(c);
+    text.replace(is_added, "")
+}
+
+fn decode_from(first_line: u64, bytes: &[u8]) -> Result<&str, TextError> {
+    let error_at = |offset: usize, problem| TextError {
+        line: first_line + bytes[..offset].iter().filter(|it| **it == b'\n').count() as u64,
+        problem,
+    };
+    let text = str::from_utf8(bytes)
+        .map_err(|error| error_at(error.valid_up_to(), "is not UTF-8: save the text as UTF-8"))?;
+    match text.find('\0') {
+        Some(offset) => Err(error_at(
+            offset,
+            "contains a NUL byte: save the text as UTF-8",
+        )),
+        None => Ok(text.trim_start_matches('\u{feff}')),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_of_windows_equal_clean_lines() {
+        let read = |bytes| lines(bytes).collect::<Result<Vec<_>, _>>();
+        let saved = "\u{feff}a b \r\n\r\n \n\u{feff}ä".as_bytes();
+        assert_eq!(read(saved), Ok(vec![(1, "a b "), (4, "ä")]));
+        for (bytes, message) in [
+            (&b"a\n\xe4\n"[..], "line 2 is not UTF-8"),
+            (b"a\0\n\0", "line 1 contains a NUL"),
+            (b"\na\rb\r", "line 2 contains a carriage return"),
+        ] {
+            let error = read(bytes).expect_err(message).to_string();
+            assert!(error.starts_with(message), "{error}");
+        }
+        assert_eq!(decode(b"a\n\n\xff").map_err(|error| error.line), Err(3));
+    }
+}
