@@ -7,18 +7,17 @@
 //! If the listener accepts the dialer, the listener replies with its own greeting. Otherwise the
 //! listener closes the connection with the reason.
 
-use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bts_core::ids::PublicKey;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use quinn::{Connection, Endpoint, EndpointConfig, RecvStream, SendStream, TokioRuntime};
 use rustls::pki_types::CertificateDer;
-use tokio::net::{TcpStream, lookup_host};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, ReplicaInfo};
 use crate::identity::authority;
@@ -27,12 +26,13 @@ use crate::local::LocalIdentity;
 use crate::transport::error::LinkError;
 use crate::transport::greeting::{MAGIC, Versions};
 use crate::transport::link::{Closer, Link, LinkLimits};
+use crate::transport::lookup::lookup;
 use crate::transport::route::{Route, connect_through, forward_to, proxy_for};
 use crate::transport::sockets::{Sockets, bind_udp};
 use crate::transport::tls::{client_config, file_transport};
 use crate::transport::tunnel::Tunnel;
 
-/// How long a link may take from the first packet to the end of the greeting.
+/// How long a handshake or a greeting may take. The lookup of a host name does not count.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before the dialer starts the next attempt in parallel (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
@@ -76,7 +76,6 @@ struct Dial<'a> {
     address: &'a str,
     /// The key that the replica must have, if it is known.
     key: Option<PublicKey>,
-    deadline: Instant,
 }
 
 impl ReplicaDialer {
@@ -104,21 +103,20 @@ impl ReplicaDialer {
     }
 
     /// Connects to a replica. Checks that the replica has the listed key, and a certificate that
-    /// satisfies the authorities of `cluster`. Times out after five seconds.
+    /// satisfies the authorities of `cluster`.
     pub async fn connect(
         &self,
         replica: &ReplicaInfo,
         cluster: &Cluster,
     ) -> Result<Authenticated, LinkError> {
-        let deadline = Instant::now() + CONNECT_TIMEOUT;
         self.renew(cluster)?;
-        let peer = self.reach(&replica.address, Some(replica.key), deadline);
+        let peer = self.reach(&replica.address, Some(replica.key));
         let peer = Box::pin(peer).await?;
         let identity = peer.subject.named(Some(&replica.name));
         let policy = cluster.configuration().policy();
         authority::verify(policy, &peer.chain, &identity, Role::Replica)
             .inspect_err(|error| peer.closer.close(&error.to_string()))?;
-        let stream = timeout_at(deadline, greet(&peer.closer)).await;
+        let stream = timeout(CONNECT_TIMEOUT, greet(&peer.closer)).await;
         let (send, recv, version) = stream.map_err(|_| LinkError::TimedOut)??;
         let link = Link::new(peer.closer, send, recv, self.limits, version);
         Ok(Authenticated { identity, link })
@@ -141,14 +139,12 @@ impl ReplicaDialer {
         &self,
         address: &str,
         key: Option<PublicKey>,
-        deadline: Instant,
     ) -> Result<Handshaken, LinkError> {
         let dial = Dial {
             sockets: &self.sockets,
             config: self.config(),
             address,
             key,
-            deadline,
         };
         dial.by_any_route().await
     }
@@ -189,35 +185,37 @@ impl Dial<'_> {
                 let stream = TcpStream::connect(local).await?;
                 self.through(stream, Route::Forward).await
             };
-            routes.push((Route::Forward, forwarded.boxed()));
+            routes.push((Route::Forward, in_time(forwarded).boxed()));
         } else {
-            routes.push((Route::Udp, self.by_udp().boxed()));
-            routes.push((Route::Tcp, self.by_tcp().boxed()));
+            // A proxy resolves the name itself, so its route does not wait for the lookup.
+            let found = lookup(self.address).shared();
+            let for_tcp = found.clone();
+            let udp = async move { in_time(self.by_udp(self.usable(found.await)?)).await };
+            let tcp = async move { in_time(self.by_tcp(self.usable(for_tcp.await)?)).await };
+            routes.extend([(Route::Udp, udp.boxed()), (Route::Tcp, tcp.boxed())]);
             let proxied = proxy_for(self.address).map(|proxy| async move {
                 let stream = connect_through(&proxy, self.address).await?;
                 self.through(stream, Route::Proxy).await
             });
-            routes.extend(proxied.map(|attempt| (Route::Proxy, attempt.boxed())));
+            routes.extend(proxied.map(|attempt| (Route::Proxy, in_time(attempt).boxed())));
         }
-        let attempts = routes.into_iter().map(|(route, attempt)| async move {
-            let ended = timeout_at(self.deadline, attempt).await;
-            let ended = ended.unwrap_or(Err(LinkError::TimedOut));
-            ended.map_err(|error| (route, error))
-        });
+        let attempts = routes
+            .into_iter()
+            .map(|(route, attempt)| attempt.map_err(move |error| (route, error)));
         race_staggered(attempts.collect(), ATTEMPT_DELAY)
             .await
             .map_err(summary)
     }
 
-    async fn by_udp(&self) -> Result<Handshaken, LinkError> {
+    async fn by_udp(&self, addresses: Vec<SocketAddr>) -> Result<Handshaken, LinkError> {
         let attempt = |address| self.over_udp(address);
-        let attempts = self.addresses().await?.into_iter().map(attempt);
+        let attempts = addresses.into_iter().map(attempt);
         race_staggered(attempts.collect(), ATTEMPT_DELAY)
             .await
             .map_err(first_answer)
     }
 
-    async fn by_tcp(&self) -> Result<Handshaken, LinkError> {
+    async fn by_tcp(&self, addresses: Vec<SocketAddr>) -> Result<Handshaken, LinkError> {
         let attempt = |address| async move {
             let stream = TcpStream::connect(address).await?;
             let attempts = vec![
@@ -228,15 +226,15 @@ impl Dial<'_> {
                 .await
                 .map_err(first_answer)
         };
-        let attempts = self.addresses().await?.into_iter().map(attempt);
+        let attempts = addresses.into_iter().map(attempt);
         race_staggered(attempts.collect(), ATTEMPT_DELAY)
             .await
             .map_err(first_answer)
     }
 
-    async fn addresses(&self) -> io::Result<Vec<SocketAddr>> {
+    fn usable(&self, found: Result<Vec<SocketAddr>, String>) -> Result<Vec<SocketAddr>, LinkError> {
         let has_ipv6 = self.sockets.udp.local_addr()?.is_ipv6();
-        let found = lookup_host(self.address).await?;
+        let found = found.map_err(LinkError::Unreachable)?.into_iter();
         Ok(alternating(
             found.filter(|address| has_ipv6 || address.is_ipv4()),
         ))
@@ -286,6 +284,13 @@ impl Handshaken {
     }
 }
 
+async fn in_time(
+    attempt: impl Future<Output = Result<Handshaken, LinkError>>,
+) -> Result<Handshaken, LinkError> {
+    let ended = timeout(CONNECT_TIMEOUT, attempt).await;
+    ended.unwrap_or(Err(LinkError::TimedOut))
+}
+
 /// Returns the first success of these staggered attempts, or all errors. Each attempt starts when
 /// an earlier attempt has failed, or `delay` after the previous attempt.
 async fn race_staggered<T, E>(
@@ -330,6 +335,14 @@ fn summary(mut errors: Vec<(Route, LinkError)>) -> LinkError {
         return errors.swap_remove(index).1;
     }
     errors.sort_by_key(|(route, _)| *route as u8);
+    if let [
+        (_, LinkError::Unreachable(one)),
+        (_, LinkError::Unreachable(other)),
+    ] = &errors[..]
+        && one == other
+    {
+        return errors.swap_remove(0).1;
+    }
     let reasons = errors.iter().map(|(route, error)| match error {
         LinkError::Socket(error) => format!("by {route}: {error}"),
         other => format!("by {route}: {other}"),

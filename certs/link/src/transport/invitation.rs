@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::cluster::{Cluster, check_address};
 use crate::local::LocalIdentity;
 use crate::toml_file::{FILE_BYTES_MAX, TomlFile};
-use crate::transport::dial::{CONNECT_TIMEOUT, ReplicaDialer, failed_greeting, open_stream};
+use crate::transport::dial::{ReplicaDialer, failed_greeting, open_stream};
 use crate::transport::error::LinkError;
 use crate::transport::link::{Closer, LinkLimits};
 
@@ -115,8 +115,7 @@ impl Invitation {
         dialer: &ReplicaDialer,
         address: &str,
     ) -> Result<(PublicKey, Cluster), LinkError> {
-        let deadline = Instant::now() + CONNECT_TIMEOUT;
-        let peer = dialer.reach(address, None, deadline).await?;
+        let peer = dialer.reach(address, None).await?;
         let request = [GREETING.as_slice(), &self.hash].concat();
         let (_send, mut recv) = open_stream(&peer.closer, &request).await?;
         let text = recv.read_to_end(FILE_BYTES_MAX as usize).await;
@@ -142,7 +141,10 @@ impl FromStr for Invitation {
     type Err = InvitationError;
 
     fn from_str(text: &str) -> Result<Self, InvitationError> {
-        let ["cluster", hash, addresses] = text.trim().split('/').collect::<Vec<_>>()[..] else {
+        let text = crate::text::unwrap_word(text);
+        let ["cluster" | "Cluster" | "CLUSTER", hash, addresses] =
+            text.split('/').collect::<Vec<_>>()[..]
+        else {
             return Err(InvitationError::Damaged);
         };
         let hash = BASE32_DNSSEC.decode(hash.as_bytes()).unwrap_or_default();

@@ -8,6 +8,7 @@ pub(crate) mod handshake_limiter;
 pub(crate) mod invitation;
 pub(crate) mod link;
 pub(crate) mod listen;
+mod lookup;
 pub(crate) mod members;
 pub(crate) mod outbox;
 pub(crate) mod reset;
