@@ -1,11 +1,17 @@
 //! A temporary directory next to the user's files. If a killed process leaves the directory behind,
-//! the next process removes it.
+//! the next process of the same host removes it.
+//!
+//! NFS keeps the lock of a directory on the host that took it. The name of a scratch directory
+//! therefore contains its host and its process.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
 
+use sha2::{Digest, Sha256};
 use tempfile::TempDir;
+
+use super::host;
 
 /// A temporary directory that only its owner may read. The methods and the destructor perform
 /// blocking I/O.
@@ -22,8 +28,9 @@ impl ScratchDirectory {
     /// this prefix.
     pub(crate) fn create(parent: &Path, prefix: &str) -> io::Result<Self> {
         remove_abandoned(parent, prefix);
+        let prefix = format!("{}{}-", with_host(prefix), host::process_id());
         loop {
-            let directory = bts_link::os::private::temporary_dir(parent, prefix)?;
+            let directory = bts_link::os::private::temporary_dir(parent, &prefix)?;
             let opened = File::open(directory.path()).ok();
             let lock = opened.filter(|opened| opened.lock().is_ok());
             // Before the lock was taken, another process could have removed the directory as
@@ -47,11 +54,30 @@ fn try_lock(directory: &Path) -> Option<File> {
     opened.try_lock().ok().map(|()| opened)
 }
 
-/// Removes the directories with this prefix that no process has locked.
+fn with_host(prefix: &str) -> String {
+    let hash = Sha256::digest(host::name());
+    format!("{prefix}{}-", bts_link::hex(&hash[..6]))
+}
+
+/// Returns whether another process has this id.
+fn is_other_process(id: u32) -> bool {
+    #[cfg(unix)]
+    if let Some(pid) = rustix::process::Pid::from_raw(id.cast_signed().max(0)) {
+        let exists = rustix::process::test_kill_process(pid) != Err(rustix::io::Errno::SRCH);
+        return exists && id != host::process_id();
+    }
+    let _ = id;
+    false
+}
+
+/// Removes this host's directories with this prefix, if their process has ended. The lock protects
+/// the directories of this process, and of other PID namespaces.
 pub(crate) fn remove_abandoned(parent: &Path, prefix: &str) {
+    let prefix = with_host(prefix);
+    let process_of = |name: &str| name.strip_prefix(&prefix)?.split_once('-')?.0.parse().ok();
     for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
         let path = entry.path();
-        if entry.file_name().to_string_lossy().starts_with(prefix)
+        if (entry.file_name().to_str().and_then(process_of)).is_some_and(|id| !is_other_process(id))
             && entry.file_type().is_ok_and(|kind| kind.is_dir())
             && let Some(_lock) = try_lock(&path)
             && let Err(error) = fs::remove_dir_all(&path)
@@ -77,6 +103,18 @@ mod tests {
         let abandoned = new()?.directory.keep();
         let _next = new()?;
         assert!(running.path().exists() && !abandoned.exists());
+        Ok(())
+    }
+
+    #[test]
+    fn unlocked_scratch_of_another_host_or_mount_stays() -> io::Result<()> {
+        let parent = tempfile::tempdir()?;
+        let names = [".part-000000000000-0-a".into(), with_host(".part-") + "1-a"];
+        for name in &names {
+            fs::create_dir(parent.path().join(name))?;
+        }
+        remove_abandoned(parent.path(), ".part-");
+        assert_eq!(fs::read_dir(parent.path())?.count(), names.len());
         Ok(())
     }
 }

@@ -242,6 +242,7 @@ impl Staged {
         // The user may have changed the files during the download.
         for (path, new, place) in &self.outputs {
             if let (Action::Replace, _) = self.saver.decide(&output_index, path, new)? {
+                new.check_present(place).map_err(SaveError::writing(path))?;
                 finish(place, path).map_err(SaveError::writing(path))?;
                 changes.push((path, new, place));
             }
@@ -274,7 +275,8 @@ impl Staged {
         }
         for (path, new, place) in &changes {
             if new.digest().is_some() {
-                fs::rename(place, path).map_err(SaveError::writing(path))?;
+                let renamed = fs::rename(place, path).and_then(|()| new.check_present(path));
+                renamed.map_err(SaveError::writing(path))?;
             }
         }
         for parent in self.scratches.keys() {
@@ -416,6 +418,19 @@ impl Tree {
             tree.insert(name.into(), hash);
         }
         Ok(Self(tree))
+    }
+
+    /// Fails if another process has deleted one of the files. Their hashes were checked when they
+    /// were written.
+    fn check_present(&self, root: &Path) -> io::Result<()> {
+        let mut paths = self.0.keys().map(|name| join(root, name));
+        match paths.find(|path| path.symlink_metadata().is_err()) {
+            Some(path) => Err(io::Error::other(format!(
+                "{} was deleted during the download",
+                path.display()
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Returns `None` if the path does not exist.
@@ -661,6 +676,22 @@ mod tests {
                 prop_assert!(!parent.join(UNFINISHED).exists());
             }
         }
+    }
+
+    #[test]
+    fn output_with_a_deleted_file_is_not_saved() -> Result<(), Error> {
+        let directory = tempfile::tempdir().expect("disk space");
+        let path = directory.path().join("out");
+        let saver = Saver {
+            output_index: directory.path().join("index"),
+            overwrite: Overwrite::Unchanged,
+            equal: EqualFileOwner::OfUser,
+        };
+        let (staged, _) = saver.stage(vec![output(&path, &[("a", 1), ("b/c", 2)].into())])?;
+        fs::remove_file(staged.outputs[0].2.join("b/c")).expect("it was staged");
+        assert_matches!(staged.commit(), Err(SaveError::Disk(_)));
+        assert!(!path.exists());
+        Ok(())
     }
 
     #[test]
