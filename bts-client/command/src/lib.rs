@@ -232,7 +232,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Lock(command) => command.run(client, &space, output).await,
         Command::Hold { tuple, program } => {
             let hold = async |space: Space| space.hold(tuple).await;
-            program.run(&space, hold).await
+            program.run(&space, hold, std::future::pending()).await
         }
         Command::Cluster(ClusterCommand::Status { ready }) => {
             status::run(client, args.status_timeout(), *ready, output).await

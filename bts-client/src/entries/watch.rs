@@ -8,6 +8,7 @@ use bts_core::template::Template;
 use tokio::sync::mpsc;
 
 use crate::client::Shared;
+use crate::config::Timeout;
 use crate::driver::operation::Operation;
 use crate::entries::{Entries, unexpected};
 use crate::error::Error;
@@ -54,6 +55,16 @@ pub(crate) struct Watch {
     operation: Operation,
     events: mpsc::UnboundedReceiver<WatchEvent>,
     unacknowledged: usize,
+}
+
+impl Entries {
+    /// Returns entries whose operations wait for the cluster, unless the user has set a timeout.
+    pub(crate) fn through_outages(&self) -> Self {
+        match self.timeout {
+            Timeout::ExceptWaiting(_) => self.with_timeout(Timeout::Never),
+            _ => self.clone(),
+        }
+    }
 }
 
 impl Watch {

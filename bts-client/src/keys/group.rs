@@ -100,6 +100,10 @@ impl KeyGroup {
         }
     }
 
+    pub(super) fn through_outages(&self) -> Self {
+        self.with_timeout(self.entries.through_outages().timeout)
+    }
+
     /// Fails if this client may not write keys, before a combiner counts an attempt.
     pub(super) async fn check_write(&self) -> Result<(), Error> {
         let space = self.entries.name.keys();

@@ -303,12 +303,13 @@ impl Key {
 
     pub(super) async fn watch_stored(&self) -> Result<ResultStream<KeyChange<Field>>, Error> {
         calls::run(async {
-            let watch = self.0.watch().await?;
-            let current = self.current().await?;
+            let key = Self(self.0.through_outages());
+            let watch = key.0.watch().await?;
+            let current = key.current().await?;
             let next = current.id.version();
             let arrived = BTreeMap::from([(next, KeyState::of(&current))]);
             let versions = Versions {
-                key: self.clone(),
+                key,
                 watch,
                 next,
                 last: KeyState::default(),

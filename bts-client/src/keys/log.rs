@@ -279,8 +279,12 @@ impl Log {
                 async move { Ok((index, log.next_index().await?)) },
             ));
         }
-        let state = (log, self.keys.changes(), index);
-        self.read(stream::try_unfold(
+        let log = Self {
+            keys: self.keys.through_outages(),
+            ..log
+        };
+        let state = (log.clone(), log.keys.changes(), index);
+        log.read(stream::try_unfold(
             state,
             |(log, mut changes, first)| async move {
                 let end = log.wait_for(first, &mut changes).await?;

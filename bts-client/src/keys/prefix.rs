@@ -12,7 +12,6 @@ use serde::de::DeserializeOwned;
 
 use super::list::{self, KEY};
 use super::mirror::{KeyEvent, KeyUpdate, Mirror};
-use crate::config::Timeout;
 use crate::entries::Entries;
 use crate::entries::watch::{Observed, Watch, WatchOptions};
 use crate::error::Error;
@@ -33,7 +32,7 @@ pub(crate) async fn watch<T: DeserializeOwned>(
     entries: &Entries,
     prefix: &str,
 ) -> Result<ResultStream<KeyEvent<T>>, Error> {
-    let keys = entries.unrestricted(entries.name.keys());
+    let keys = entries.unrestricted(entries.name.keys()).through_outages();
     let template = list::template(KEY, prefix, Pattern::Any);
     // The watch starts before the listing, so that no change is missed in between.
     let watch = Watch::start(&keys, template, WatchOptions::default()).await?;
@@ -44,10 +43,6 @@ pub(crate) async fn watch<T: DeserializeOwned>(
         mirror: Mirror::default(),
     };
     state.list().await?;
-    // Later listings wait through outages, like the watch itself.
-    if let Timeout::ExceptWaiting(_) = state.keys.timeout {
-        state.keys.timeout = Timeout::Never;
-    }
     let events = stream::unfold(state, |mut state| async {
         let event = state.next().await;
         Some((event.and_then(decode), state))

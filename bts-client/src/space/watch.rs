@@ -62,9 +62,11 @@ impl<M: Mode> Space<M> {
         query: Q,
         options: WatchOptions,
     ) -> Result<ResultStream<Event<Q::Found>>, Error> {
-        let (space, template) = (self.clone(), query.template());
+        let template = query.template();
+        let mut space = self.clone();
+        space.entries = space.entries.through_outages();
         let stored = self.encode_template(&template)?;
-        let watch = Watch::start(&self.entries, stored, options).await?;
+        let watch = Watch::start(&space.entries, stored, options).await?;
         let state = (watch, space, template);
         Ok(ResultStream::new(stream::unfold(
             state,

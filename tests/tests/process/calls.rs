@@ -160,7 +160,7 @@ async fn calls_that_are_cancelled_return_their_claims() -> Outcome {
 }
 
 #[tokio::test]
-async fn calls_that_wait_for_results_outlast_an_outage() -> Outcome {
+async fn watches_and_calls_that_wait_for_results_outlast_an_outage() -> Outcome {
     let mut cluster = Cluster::start(NODE, Deployment::new(1, 0, 1).durable(), &[]).await;
     let queue = cluster.space(0, "jobs").await.tasks::<u64, u64>("q");
     let id = queue.push(1).await?.id().to_owned();
@@ -172,12 +172,23 @@ async fn calls_that_wait_for_results_outlast_an_outage() -> Outcome {
     cluster.stop(0).await;
     let task = reader.task(id);
     let follow = async { reader.follow().await.ok()?.next().await?.ok()?.result.ok() };
+    let space = client.space("jobs")?;
+    let watch = async {
+        let (key, log) = (space.key("key"), space.log("log"));
+        let (tuples, keys, versions) = tokio::join!(
+            space.watch(template![_]),
+            space.watch_keys::<u64>(""),
+            key.watch::<u64>()
+        );
+        let appended = timeout(ROUND_TRIP, log.follow::<u64>(0).next()).await;
+        tuples.is_ok() && keys.is_ok() && versions.is_ok() && appended.is_err()
+    };
     let work = async {
         cluster.restart(0);
         tokio::spawn(queue.worker().run(|number, _| async move { number + 1 }));
     };
-    let (waited, followed, ()) = tokio::join!(task.wait(), follow, work);
-    assert_eq!((waited?, followed), (2, Some(2)));
+    let (waited, followed, watched, ()) = tokio::join!(task.wait(), follow, watch, work);
+    assert_eq!((waited?, followed, watched), (2, Some(2), true));
     Ok(())
 }
 

@@ -10,6 +10,7 @@ use bts_client::{Client, Error, Lease, Mode, Space};
 use clap::value_parser;
 use tokio::process::Command;
 
+use super::waiting::{Wanted, explain};
 use super::{NamedValue, leader, lists};
 use crate::exit::{Exit, Failure};
 use crate::interrupted;
@@ -119,14 +120,15 @@ impl LockCommand {
         space: &Space,
         output: &Output,
     ) -> Result<Exit, Failure> {
+        let waiting = |name| explain(Wanted::Lock(name), client, space, output);
         match self {
-            Self::Run(lock) => lock.run(space).await,
+            Self::Run(lock) => lock.run(space, waiting(&lock.name)).await,
             Self::List => lists::locks(client, space, output).await,
-            Self::Semaphore(semaphore) => semaphore.run(space).await,
+            Self::Semaphore(semaphore) => semaphore.run(space, waiting(&semaphore.name)).await,
             Self::Elect(HeldValue { new, program }) => {
                 let campaign =
                     async |space: Space| space.election(&new.name).campaign(&new.value).await;
-                program.run(space, campaign).await
+                program.run(space, campaign, waiting(&new.name)).await
             }
             Self::Leader { name, follow } => leader(space, name, *follow, output).await,
             Self::Barrier { name, parties } => {
@@ -138,7 +140,7 @@ impl LockCommand {
 }
 
 impl Lock {
-    async fn run(&self, space: &Space) -> Result<Exit, Failure> {
+    async fn run(&self, space: &Space, waiting: impl Future<Output = !>) -> Result<Exit, Failure> {
         let acquire = async |space: Space| {
             let lock = space.rw_lock(&self.name);
             let lease = match (self.shared, self.only_if_free) {
@@ -149,12 +151,12 @@ impl Lock {
             };
             lease.ok_or_else(|| busy("lock", &self.name))
         };
-        self.program.run(space, acquire).await
+        self.program.run(space, acquire, waiting).await
     }
 }
 
 impl Semaphore {
-    async fn run(&self, space: &Space) -> Result<Exit, Failure> {
+    async fn run(&self, space: &Space, waiting: impl Future<Output = !>) -> Result<Exit, Failure> {
         let acquire = async |space: Space| {
             let semaphore = space.semaphore(&self.name, self.permits);
             let lease = if self.only_if_free {
@@ -164,7 +166,7 @@ impl Semaphore {
             };
             lease.ok_or_else(|| busy("semaphore", &self.name))
         };
-        self.program.run(space, acquire).await
+        self.program.run(space, acquire, waiting).await
     }
 }
 
@@ -174,16 +176,19 @@ fn busy(kind: &str, name: &str) -> Failure {
 }
 
 impl Program {
-    /// Acquires a lease, runs the program, and releases the lease.
+    /// Acquires a lease, runs the program, and releases the lease. `waiting` runs during the
+    /// acquisition.
     pub(crate) async fn run<E: Into<Failure>>(
         &self,
         space: &Space,
         acquire: impl AsyncFnOnce(Space) -> Result<Lease, E>,
+        waiting: impl Future<Output = !>,
     ) -> Result<Exit, Failure> {
         let space = self.lease_ttl.apply(space);
         let mut interrupted = pin!(interrupted());
         let lease = tokio::select! {
             lease = acquire(space) => lease.map_err(Into::into)?,
+            never = waiting => never,
             () = &mut interrupted => return Err(Failure::interrupted()),
         };
         let name = &self.words[0];

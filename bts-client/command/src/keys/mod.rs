@@ -2,6 +2,7 @@
 
 pub(crate) mod hold;
 pub(crate) mod lists;
+mod waiting;
 
 use bts_client::keys::{KeyChange, KeyEvent, Versioned};
 use bts_client::text::escape_json;
@@ -178,7 +179,8 @@ pub(crate) async fn key(
         KeyCommand::Delete { name, prefix } => delete(space, name, *prefix, output).await,
         KeyCommand::Hold(HeldValue { new, program }) => {
             let hold = async |space: Space| space.key(&new.name).hold(&new.value).await;
-            program.run(space, hold).await
+            let waiting = waiting::explain(waiting::Wanted::Key(&new.name), client, space, output);
+            program.run(space, hold, waiting).await
         }
         KeyCommand::Ls { prefix } => lists::keys(client, space, prefix, output).await,
         KeyCommand::Watch { name, prefix: true } => {
