@@ -9,5 +9,6 @@ use mimalloc::MiMalloc;
 static ALLOCATOR: MiMalloc = MiMalloc;
 
 fn main() -> ExitCode {
+    bts_link::os::huge_pages::avoid();
     bts_replica::command::main("bts-replica", std::env::args_os())
 }

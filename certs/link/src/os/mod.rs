@@ -2,6 +2,7 @@
 //! directories of the user, and the memory of this process.
 
 pub mod durable;
+pub mod huge_pages;
 pub mod memory;
 pub mod private;
 pub mod xdg;

@@ -96,7 +96,7 @@ mod unix {
             } else {
                 neighbours = Some(living_in(getpgrp()));
             }
-            let child = command.spawn()?;
+            let child = bts_link::os::huge_pages::as_inherited(|| command.spawn())?;
             let root = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
             let root = root.expect("a new process has an id");
             watch.started(root);
