@@ -15,3 +15,9 @@ pub(crate) fn read(file: &Path) -> Result<Vec<u8>, Failure> {
     };
     bytes.map_err(|error| Failure::cannot("read", file, error))
 }
+
+/// Reads a file like [`read`], and decodes its text.
+pub(crate) fn read_text(file: &Path) -> Result<String, Failure> {
+    let text = bts_link::text::decode(&read(file)?).map(String::from);
+    text.map_err(|error| Failure::cannot("read", file, error))
+}

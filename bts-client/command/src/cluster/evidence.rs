@@ -13,7 +13,7 @@ use bts_link::os::durable;
 use clap::Subcommand;
 
 use crate::exit::{Exit, Failure};
-use crate::input::read;
+use crate::input::read_text;
 use crate::output::Output;
 
 #[derive(Debug, clap::Args)]
@@ -88,8 +88,7 @@ pub(crate) fn check(
             format!("{error}\nname the cluster file with --cluster"),
         )
     })?;
-    let proofs =
-        VerifiedEvidence::check(&String::from_utf8_lossy(&read(file)?), &cluster.to_toml());
+    let proofs = VerifiedEvidence::check(&read_text(file)?, &cluster.to_toml());
     let proofs = proofs
         .map_err(|error| Failure::new(Exit::NotFound, format!("{}: {error}", file.display())))?;
     print(&proofs, output)?;

@@ -1,9 +1,8 @@
 //! `bts cluster invite`, `bts cluster join` and `bts cluster found`: enrollment by copy-pasted
 //! invitations and join codes. Private keys never leave their hosts.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
-use std::{fs, io};
 
 use bts_certs::join::{self, JoinError, JoinMode, Member};
 use bts_certs::{JoinRole, Newcomers};
@@ -196,15 +195,10 @@ impl Found {
 
 impl Files {
     fn certificate(&self) -> Result<Option<String>, Failure> {
-        let read = |path: &Path| {
-            let text = if path == Path::new("-") {
-                io::read_to_string(io::stdin())
-            } else {
-                fs::read_to_string(path)
-            };
-            text.map_err(|error| Failure::cannot("read", path, format!("{error}; it must be PEM")))
-        };
-        self.certificate.as_deref().map(read).transpose()
+        self.certificate
+            .as_deref()
+            .map(crate::input::read_text)
+            .transpose()
     }
 }
 

@@ -39,6 +39,16 @@ impl CommandLine {
                 pass it as an argument instead: sh -c 'cat \"$1\" | wc -l' sh {}";
             return Err(Failure::new(Exit::Usage, why));
         }
+        if let Some(found) = words
+            .iter()
+            .find_map(|word| foreign_placeholder(word.to_str()?))
+        {
+            let why = format!(
+                "GNU parallel's placeholder {found} is not supported: use {{}}, {{.}}, {{/}}, {{//}} or {{/.}}, \
+                 or a variable such as BTS_TASK_SLOT. Move a literal {found} into a script file"
+            );
+            return Err(Failure::new(Exit::Usage, why));
+        }
         Ok(Self {
             name: words[0].clone(),
             arguments: words[1..].to_vec(),
@@ -105,6 +115,26 @@ fn template_of(word: &OsStr) -> TextTemplate {
     TextTemplate::parse(word.as_encoded_bytes())
 }
 
+/// Returns a placeholder that only GNU parallel has. Ignores the `${1}` of a shell, and a repetition
+/// in a regular expression, such as `a{2}`.
+fn foreign_placeholder(word: &str) -> Option<&str> {
+    let starts = word.match_indices('{').map(|(start, _)| start);
+    let mut braces = starts.filter(|start| !word[..*start].ends_with('$'));
+    braces.find_map(|start| {
+        let found = &word[start..=start + word[start..].find('}')?];
+        let inner = &found[1..found.len() - 1];
+        let suffix = inner.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-');
+        let has_position = suffix.len() < inner.len();
+        let is_foreign = match suffix {
+            "#" | "%" => true,
+            "." | "/" | "//" | "/." => has_position,
+            "" => inner == "1" || (has_position && found == word),
+            _ => suffix.starts_with('=') && suffix.ends_with('='),
+        };
+        is_foreign.then_some(found)
+    })
+}
+
 /// Returns the scripts that a command line passes to shells with `-c`. A shell may follow another
 /// program, such as `timeout` or `env`.
 fn shell_scripts(words: &[OsString]) -> impl Iterator<Item = &OsStr> {
@@ -169,6 +199,31 @@ fn argument_of(bytes: Vec<u8>) -> io::Result<OsString> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn placeholders_of_gnu_parallel_are_found() {
+        for word in [
+            "{#}",
+            "out/{%}.txt",
+            "{1}.bam",
+            "{2}",
+            "a{2/.}",
+            "{= s/a/b/ =}",
+        ] {
+            assert!(foreign_placeholder(word).is_some(), "{word}");
+        }
+        for word in [
+            "{}",
+            "{/.}",
+            "echo ${1} ${#}",
+            "[0-9]{3}",
+            "{print $1}",
+            "{",
+            "{\"a\":1}",
+        ] {
+            assert_eq!(foreign_placeholder(word), None);
+        }
+    }
 
     #[test]
     fn scripts_of_shells_are_found() {

@@ -27,12 +27,25 @@ pub(super) struct InputProgress {
     ended: OnceLock<io::Result<()>>,
 }
 
-/// Returns the non-empty lines, which end with NUL if `null` is set. After the last one, call
+/// Splits the input into tasks.
+struct Splitter<R> {
+    input: BufReader<R>,
+    /// Whether tasks end with NUL, and are passed unchanged.
+    null: bool,
+    size_limit: u64,
+    number: u64,
+}
+
+/// Returns the lines that are not blank, which end with NUL if `null` is set. After the last one, call
 /// [`InputProgress::check`].
 ///
 /// Lines that arrive together are yielded together, so that a caller can validate all of them
 /// before it pushes the first.
-pub(super) fn read(null: bool, output: &Output) -> (BoxStream<'static, Field>, Arc<InputProgress>) {
+pub(super) fn read(
+    null: bool,
+    size_limit: u64,
+    output: &Output,
+) -> (BoxStream<'static, Field>, Arc<InputProgress>) {
     if stdin().is_terminal() {
         output.message("type a task on each line; Ctrl-D ends the input");
     }
@@ -42,11 +55,10 @@ pub(super) fn read(null: bool, output: &Output) -> (BoxStream<'static, Field>, A
         Arc::new(Semaphore::new(AHEAD_BYTES)),
     );
     let (shared, runtime) = (Arc::clone(&reading), Handle::current());
-    let separator = if null { 0 } else { b'\n' };
     std::thread::spawn(move || {
-        let mut input = BufReader::with_capacity(READ_BYTES, stdin());
+        let mut splitter = Splitter::new(stdin(), null, size_limit);
         let ended = loop {
-            let lines = match arrived(&mut input, separator) {
+            let lines = match splitter.arrived() {
                 Ok(lines) if !lines.is_empty() => lines,
                 ended => break ended.map(drop),
             };
@@ -66,18 +78,48 @@ pub(super) fn read(null: bool, output: &Output) -> (BoxStream<'static, Field>, A
     (lines.map(field).boxed(), reading)
 }
 
-/// Waits for a non-empty line, and returns it with all further buffered lines. Returns no lines at
-/// the end of the input.
-fn arrived(input: &mut BufReader<impl Read>, separator: u8) -> io::Result<Vec<Vec<u8>>> {
-    let mut lines = Vec::new();
-    while lines.is_empty() || input.buffer().contains(&separator) {
-        match input.split(separator).next().transpose()? {
-            Some(line) if line.is_empty() => {}
-            Some(line) => lines.push(line),
-            None => break,
+impl<R: Read> Splitter<R> {
+    fn new(input: R, null: bool, size_limit: u64) -> Self {
+        Self {
+            input: BufReader::with_capacity(READ_BYTES, input),
+            null,
+            size_limit,
+            number: 0,
         }
     }
-    Ok(lines)
+
+    /// Waits for a task, and returns it with all further buffered tasks. Returns no tasks at the end
+    /// of the input.
+    fn arrived(&mut self) -> io::Result<Vec<Vec<u8>>> {
+        let separator = if self.null { 0 } else { b'\n' };
+        let mut lines = Vec::new();
+        while lines.is_empty() || self.input.buffer().contains(&separator) {
+            let bounded = (&mut self.input).take(self.size_limit.saturating_add(1));
+            let Some(line) = bounded.split(separator).next().transpose()? else {
+                break;
+            };
+            self.number += 1;
+            lines.extend(self.task_in(line).map_err(io::Error::other)?);
+        }
+        Ok(lines)
+    }
+
+    fn task_in(&self, line: Vec<u8>) -> Result<Option<Vec<u8>>, String> {
+        let Self {
+            number, size_limit, ..
+        } = *self;
+        if line.len() as u64 > size_limit {
+            return Err(format!(
+                "line {number} exceeds the size limit of {size_limit} bytes"
+            ));
+        }
+        if self.null {
+            return Ok(Some(line).filter(|line| !line.is_empty()));
+        }
+        let text = bts_link::text::decode_line(number, &line)
+            .map_err(|error| format!("{error}. With --null, tasks may contain any other bytes"))?;
+        Ok(text.map(Vec::from))
+    }
 }
 
 impl InputProgress {
@@ -112,10 +154,16 @@ mod tests {
     #[test]
     fn lines_of_one_read_stay_together_and_wait_for_no_other() {
         let reads = b"a\n\nb\nc".chain(&b"d\n\n"[..]).chain(&b"\n"[..]);
-        let mut input = BufReader::new(reads.chain(&b"e"[..]));
+        let mut input = Splitter::new(reads.chain(&b"e"[..]), false, 2);
         for expected in ["a b", "cd", "e", ""] {
-            let lines = arrived(&mut input, b'\n').unwrap();
+            let lines = input.arrived().unwrap();
             assert_eq!(lines.join(&b' '), expected.as_bytes());
         }
+    }
+
+    #[test]
+    fn endless_line_is_refused_at_the_size_limit() {
+        let error = Splitter::new(io::repeat(b'a'), false, 9).arrived();
+        assert!(error.is_err_and(|error| error.to_string().starts_with("line 1 exceeds")));
     }
 }

@@ -67,7 +67,7 @@ pub(super) async fn run(
     let mut signals = Signals::listen();
     let is_submitted = Cell::new(false);
     let interrupted = || interruption(options, suggester, is_submitted.get());
-    let (lines, reading) = lines::read(options.null, output);
+    let (lines, reading) = lines::read(options.null, space.size_limit(), output);
     set_bar(terminal::progress_bar(&options.queue, TEMPLATE));
     let program = (!options.program.is_empty())
         .then(|| Program::new(&options.program, &options.wrapping, client, space));

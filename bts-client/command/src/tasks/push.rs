@@ -32,7 +32,7 @@ pub(super) async fn run(
     let queue = queue.with_files(files);
     let keys_of = |names: &[String]| authors::resolve_all(client, names);
     let (queue, push) = (options.signers.apply(queue, keys_of)?, push_of(options)?);
-    let pushing = push_lines(&queue, push, overlaps, options, output);
+    let pushing = push_lines(&queue, push, overlaps, options, space.size_limit(), output);
     let ((), pushed) = tokio::join!(biased; print_hint(&queue, output), pushing);
     pushed
 }
@@ -42,9 +42,10 @@ async fn push_lines(
     push: Push,
     mut overlaps: Overlaps,
     options: &PushOptions,
+    size_limit: u64,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let (mut lines, reading) = lines::read(options.null, output);
+    let (mut lines, reading) = lines::read(options.null, size_limit, output);
     if options.schedule.id.is_some() {
         let first: Vec<_> = lines.take(2).collect().await;
         reading.check()?;
@@ -93,9 +94,7 @@ async fn warn_if_too_large(task: &Handle<Field>, output: &Output) {
 fn push_of(options: &PushOptions) -> Result<Push, Failure> {
     let mut push = options.schedule.push();
     if let Some(path) = &options.after_file {
-        let ids =
-            std::fs::read_to_string(path).map_err(|error| Failure::cannot("read", path, error))?;
-        push = push.after(ids.split_whitespace());
+        push = push.after(crate::input::read_text(path)?.split_whitespace());
     }
     Ok(push)
 }

@@ -17,7 +17,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use crate::exit::{Exit, Failure};
-use crate::input::read;
+use crate::input::{read, read_text};
 use crate::output::Output;
 use crate::tasks::args::FileOptions;
 use crate::value;
@@ -290,7 +290,7 @@ fn read_attesters(path: &Path) -> Result<BTreeMap<String, PublicKey>, Failure> {
     const FORM: &str =
         r#"each line must have the form NAME = "PUBLIC KEY", with 64 hexadecimal digits"#;
     let unusable = |why: String| Failure::cannot("read", path, format!("{why}; {FORM}"));
-    let text = String::from_utf8_lossy(&read(path)?).into_owned();
+    let text = read_text(path)?;
     let attesters = toml::from_str::<BTreeMap<String, String>>(&text);
     let attesters = attesters.map_err(|error| unusable(error.message().into()))?;
     let with_key = |(name, key): (String, String)| match bts_link::from_hex(&key) {

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use bts_client::text::{parse_tuple, parse_tuples};
 use bts_client::{Mode, Space, Tuple};
+use bts_link::text::{self, TextError};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::exit::{Exit, Failure, after_writes};
@@ -18,9 +19,7 @@ pub(crate) async fn run<M: Mode>(
     file: &Path,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let text = String::from_utf8(read(file)?).map_err(|_| "it is not UTF-8 text".to_owned());
-    let tuples = text
-        .and_then(|text| parse(&text))
+    let tuples = parse(&read(file)?)
         .map_err(|error| Failure::new(Exit::Usage, format!("{}: {error}", file.display())))?;
     let total = tuples.len();
     let mut loaded = 0;
@@ -40,21 +39,19 @@ pub(crate) async fn run<M: Mode>(
     Ok(Exit::Done)
 }
 
-/// Parses a JSON list of lists, or a tuple on each line.
-fn parse(text: &str) -> Result<Vec<Tuple>, String> {
-    if text.trim_start().starts_with('[') {
+/// Parses a JSON list of lists, or a tuple on each line, in either syntax.
+pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Tuple>, String> {
+    let text = text::decode(bytes).map_err(|error| error.to_string())?;
+    // A tuple cannot contain a list.
+    let in_list = text.trim_start().strip_prefix('[');
+    if in_list.is_some_and(|rest| rest.trim_start().starts_with(['[', ']'])) {
         return parse_tuples(text).map_err(|error| error.to_string());
     }
-    parse_lines(text)
-}
-
-/// Parses a tuple on each line, and skips empty lines.
-pub(super) fn parse_lines(text: &str) -> Result<Vec<Tuple>, String> {
-    let lines = (1..).zip(text.lines());
-    let lines = lines.filter(|(_, line)| !line.trim().is_empty());
-    let tuple =
-        |(number, line)| parse_tuple(line).map_err(|error| format!("line {number}: {error}"));
-    lines.map(tuple).collect()
+    let tuple = |line: Result<_, TextError>| {
+        let (number, line) = line.map_err(|error| error.to_string())?;
+        parse_tuple(line).map_err(|error| format!("line {number}: {error}"))
+    };
+    text::lines(bytes).map(tuple).collect()
 }
 
 async fn write<M: Mode>(
@@ -80,9 +77,11 @@ mod tests {
 
     #[test]
     fn load_reads_json_and_lines() {
+        let parse = |text: &str| parse(text.as_bytes());
         let json = parse("\n[[\"a\", 1],\n [\"b\", 2]]\n");
         let lines = parse("(\"a\", 1)\n\n(\"b\", 2)\n");
         assert_eq!(json, lines);
+        assert_eq!(json, parse("\u{feff}[\"a\",1]\r\n\r\n[\"b\",2]"));
         assert_eq!(json.map(|tuples| tuples.len()), Ok(2));
         assert_eq!(parse("\n"), Ok(Vec::new()));
         let error = parse("(1)\n\n(b)\n").expect_err("b has no quotes");

@@ -89,7 +89,7 @@ impl Program {
         match running.await {
             Err(error) => (self.line.not_started(&error), Exit::Usage),
             Ok(ran) => {
-                let outcome = ran.outcome.and_then(|printed| self.parse(printed));
+                let outcome = ran.outcome.and_then(|printed| self.parse(&printed));
                 let exit = match (&outcome, ran.code) {
                     (Outcome::Done(_), _) => Exit::Done,
                     (_, Some(0)) => Exit::Usage,
@@ -100,13 +100,12 @@ impl Program {
         }
     }
 
-    fn parse(&self, printed: Vec<u8>) -> Outcome<Vec<Tuple>> {
-        let text = String::from_utf8(printed).map_err(|_| "it is not UTF-8 text".to_owned());
+    fn parse(&self, printed: &[u8]) -> Outcome<Vec<Tuple>> {
         let invalid = |reason| {
             let name = self.line.name.display();
             let advice = "print one tuple on each line, and all other output on stderr";
             Outcome::Failed(format!("invalid output of {name}: {reason}; {advice}"))
         };
-        (text.and_then(|text| load::parse_lines(&text))).map_or_else(invalid, Outcome::Done)
+        load::parse(printed).map_or_else(invalid, Outcome::Done)
     }
 }

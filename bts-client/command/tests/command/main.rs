@@ -9,6 +9,7 @@ mod bench;
 mod command;
 mod frozen;
 mod host;
+mod inputs;
 mod job_edits;
 mod join;
 mod migration;

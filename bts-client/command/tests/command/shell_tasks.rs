@@ -100,14 +100,14 @@ fn shell_says_why_nothing_moves() {
 fn shell_line_arrives_as_a_line() {
     let site = Site::start();
     let script = r#"loop='while read -r line; do echo "$line"; done'
-        printf 'a\n\377\nlast' > in; { cat in; echo; } > lines
+        printf 'a\nä\nlast' > in; { cat in; echo; } > lines
         push q < in; work q -- sh -c "$loop" > out; bts tasks wait q $(cat ids) | cmp - lines
         seq 100 >> lines; bts tasks map m -- sh -c "$loop" < lines | cmp - lines
         printf 'a\0b\0' | bts tasks map m -0 -- cat; echo c | bts tasks map m -- printf %s {}"#;
     step(&site, script, "abc");
     let script = r#"checked() { bts tasks map c --attesters alice --attempts 1 "$@" -- wc -c; }
         echo a | checked; printf a | checked -0; printf '\377' | checked -0; printf '\377\n' | code checked"#;
-    step(&site, script, "2\n2\n1\ncode 1\n");
+    step(&site, script, "2\n2\n1\ncode 2\n");
 }
 
 #[test]
@@ -265,10 +265,10 @@ bts: task killed failed: killed by signal 9 (SIGKILL)
 code 1
 ";
     step(&site, script, printed);
-    let script = r"printf 'a\0b\n' | push argument; work argument --attempts 1 -- echo {} 2> log; grep -c NUL log
-        head -c 140000 /dev/zero | tr '\0' x | push argument; work argument --attempts 1 -- echo {}";
+    let script = r#"bts out '(x"610062")'; code bts claim '(bytes)' --field 0 -- echo {} 2> log; grep -c NUL log
+        head -c 140000 /dev/zero | tr '\0' x | push argument; work argument --attempts 1 -- echo {}"#;
     let failed = "argument: 0 tasks finished, 1 attempt failed\n";
-    step(&site, script, &format!("{failed}1\n{failed}"));
+    step(&site, script, &format!("code 2\n1\n{failed}"));
 }
 
 #[test]

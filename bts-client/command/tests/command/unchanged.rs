@@ -51,16 +51,15 @@ async fn tasks_and_results_keep_their_bytes(site: &Site, client: &Client) -> Out
     sent.extend([b"\xff\r\n".into(), b"text\n".into(), Vec::new()]);
     lines.extend([b"\xff\r".into(), b"text\r".into()]);
     for line in &mut lines {
-        line.retain(|byte| *byte != b'\n');
+        line.retain(|byte| *byte != 0);
     }
     lines.retain(|line| !line.is_empty());
     let queue = client.space("default")?.tasks::<Vec<u8>, Vec<u8>>("q");
     queue.push_all(sent.clone()).await?;
-    run(site, "tasks push q", &lines.join(&b'\n'));
+    run(site, "tasks push q --null", &lines.join(&0));
     run(site, "tasks work q --until-empty -- cat", b"");
-    let mapped = run(site, "tasks map m -- cat", &lines.join(&b'\n'));
-    let ended = |line: &Vec<u8>| [line, &b"\n"[..]].concat();
-    assert_eq!(mapped, lines.iter().flat_map(ended).collect::<Vec<_>>());
+    let mapped = run(site, "tasks map m --null -- cat", &lines.join(&0));
+    assert_eq!(mapped, lines.concat());
 
     let mut back = Vec::new();
     for line in str::from_utf8(&run(site, "tasks results q", b""))?.lines() {
@@ -73,11 +72,8 @@ async fn tasks_and_results_keep_their_bytes(site: &Site, client: &Client) -> Out
     while let Some(finished) = results.next().await.transpose()? {
         read.push((finished.task, finished.result?));
     }
-    let mut expected: Vec<_> = sent
-        .into_iter()
-        .map(|bytes| (bytes.clone(), bytes))
-        .chain(lines.iter().map(|line| (line.clone(), ended(line))))
-        .collect();
+    let all = sent.into_iter().chain(lines);
+    let mut expected: Vec<_> = all.map(|bytes| (bytes.clone(), bytes)).collect();
     back.sort();
     read.sort();
     expected.sort();
