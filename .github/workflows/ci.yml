@@ -1,4 +1,4 @@
-# Runs `.ci/run`, `.ci/semver` and `.ci/oldest-rust` for each change. As root, the first installs the programs that some tests need.
+# Runs `.ci/run`, `.ci/proof`, `.ci/semver` and `.ci/oldest-rust` for each change. As root, the first installs the programs that some tests need.
 name: CI
 
 on:
@@ -29,6 +29,16 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
       - run: bash .ci/run
+
+  proof:
+    runs-on: ubuntu-latest
+    timeout-minutes: 20
+    container: python:3.10-bookworm
+    steps:
+      - uses: actions/checkout@11bd71901bbe5b1630ceea73d27597364c9af683 # v4.2.2
+        with:
+          persist-credentials: false
+      - run: .ci/proof
 
   semver:
     runs-on: ubuntu-latest
