@@ -94,11 +94,13 @@ pub(crate) async fn run(
         )?;
     }
     if let Problem::Busy { nodes, rounds } = busy {
-        let began = Instant::now();
-        let half = move || (0..nodes / WORKERS as u64).for_each(|_| spin(rounds));
-        let threads = (0..WORKERS).map(|_| tokio::task::spawn_blocking(half));
-        try_join_all(threads).await.map_err(BenchError::failed)?;
-        report("100 µs, threads only", nodes, began.elapsed(), None)?;
+        for (name, threads) in [("100 µs, threads only", WORKERS), ("100 µs, sequential", 1)] {
+            let began = Instant::now();
+            let share = move || (0..nodes / threads as u64).for_each(|_| spin(rounds));
+            let threads = (0..threads).map(|_| tokio::task::spawn_blocking(share));
+            try_join_all(threads).await.map_err(BenchError::failed)?;
+            report(name, nodes, began.elapsed(), None)?;
+        }
     }
     Ok(json!({ "workers": rows }))
 }
