@@ -129,7 +129,9 @@ def _bound_by(node: ast.stmt) -> list[str]:
         return [node.name]
     if isinstance(node, ast.ImportFrom):
         return [it.asname or it.name for it in node.names]
-    return _names_below(node.targets if isinstance(node, ast.Assign) else [getattr(node, "target")])
+    if isinstance(node, (ast.AnnAssign, ast.AugAssign)):
+        return _names_below([node.target])
+    return _names_below(node.targets) if isinstance(node, ast.Assign) else []
 
 
 def _names_below(nodes: Iterable[ast.AST]) -> list[str]:
