@@ -281,21 +281,9 @@ impl Client {
             custodies.clone(),
         )
         .map_err(cannot_start)?;
-        let (running, warning) = (driver.run(received), warn_of_expiry(Arc::clone(&config)));
-        let saving = custodies.clone().save_stranded();
         let ended = Arc::new(CancellationToken::new());
-        let ending = CancellationToken::clone(&ended).drop_guard();
-        let held = custodies.clone();
-        let driving = async move {
-            tokio::select! {
-                biased;
-                () = warning => {}
-                () = saving => {}
-                () = running => {}
-            }
-            let _ = host::blocking(&runtime::Handle::current(), move || held.save_rest()).await;
-            drop(ending);
-        };
+        let running = driver.run(received);
+        let driving = drive(running, Arc::clone(&config), custodies.clone(), &ended);
         let shared = Arc::new(Shared {
             config,
             connections: table,
@@ -467,6 +455,26 @@ impl Client {
                     .begin(&space, tuple.clone().into(), None),
             );
         }
+    }
+}
+
+/// Runs the driver with the client's own background work, and cancels `ended` afterwards.
+fn drive<F: Future<Output = ()>>(
+    running: F,
+    config: Arc<Config>,
+    custodies: Custodies,
+    ended: &CancellationToken,
+) -> impl Future<Output = ()> + use<F> {
+    let ending = ended.clone().drop_guard();
+    async move {
+        tokio::select! {
+            biased;
+            () = warn_of_expiry(config) => {}
+            () = custodies.clone().save_stranded() => {}
+            () = running => {}
+        }
+        let _ = host::blocking(&runtime::Handle::current(), move || custodies.save_rest()).await;
+        drop(ending);
     }
 }
 
