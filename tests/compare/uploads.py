@@ -1,4 +1,4 @@
-"""Measures uploads for docs/performance.md, with the programs of several directories in turns. Needs root and iproute2.
+"""Measures uploads, with the programs of several directories in turns. Needs root and iproute2.
 
 Unless a case says "loopback", each host has 100 Mbit/s and 40 ms to each other one, and a client holds a lock and a claim during the upload.
 """
