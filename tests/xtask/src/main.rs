@@ -39,7 +39,7 @@ fn run() -> io::Result<ExitCode> {
         let message = format!("there is no task {name:?}: `cargo xtask` lists them");
         return Err(io::Error::other(message));
     };
-    // Build scripts such as that of ring watch these variables of `cargo run`, and would build
+    // Build scripts such as that of aws-lc-sys watch these variables of `cargo run`, and would build
     // everything again.
     for (variable, _) in env::vars_os() {
         let text = variable.to_string_lossy();

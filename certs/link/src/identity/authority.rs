@@ -7,11 +7,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bts_core::configuration::Policy;
 use data_encoding::BASE64;
 use ed25519_dalek::VerifyingKey;
 use ed25519_dalek::pkcs8::DecodePublicKey;
-use ring::digest::{SHA256, digest};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use webpki::{EndEntityCert, Error, KeyUsage, anchor_from_trusted_cert};
@@ -83,10 +83,10 @@ pub(crate) fn to_pem(der: &[u8]) -> String {
     format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
 }
 
-/// Returns the crypto provider, ring. All TLS settings must use this function.
-#[expect(deprecated)] // rustls recommends a provider with post-quantum key exchange.
+/// Returns the crypto provider, AWS-LC, which prefers the hybrid key exchange X25519MLKEM768.
+/// All TLS settings must use this function.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(rustls::crypto::aws_lc_rs::default_provider())
 }
 
 fn verify_chain(
@@ -174,10 +174,18 @@ fn explain(
             _,
         ) => format!(
             "{own}, or an intermediate, has an invalid or unsupported signature. Authorities must have the keys in the cluster \
-             file, and sign with Ed25519, ECDSA P-256 or P-384, or RSA of at least 2048 bits, with SHA-2"
+             file, and sign with Ed25519, ECDSA P-256, P-384 or P-521, or RSA of at least 2048 bits, with SHA-256, SHA-384 or SHA-512"
+        ),
+        (Error::UnsupportedCriticalExtension, _) => format!(
+            "{own}, or an intermediate, has a critical extension that rustls does not support, such as certificate policies: have \
+             it issued without the flag `critical`, or make the intermediate an authority of the cluster"
+        ),
+        (Error::NameConstraintViolation | Error::UnsupportedNameType, _) => format!(
+            "{own} violates the name constraints of an issuer, or these constrain directory names, which rustls does not \
+             support: use an issuer that constrains only DNS names and IP addresses"
         ),
         (other, _) => format!(
-            "{own} was refused ({}): check it with `openssl verify`",
+            "{own} was refused by rustls: {}",
             printable(other.to_string().as_bytes())
         ),
     }

@@ -85,7 +85,8 @@ impl ReplicaDialer {
             .or_else(|_| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
         let runtime = Arc::new(TokioRuntime);
         // By default, quinn uses the generator of this thread, which a fork may have copied.
-        let reset_key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &crate::random::<[u8; 32]>());
+        let reset_key =
+            aws_lc_rs::hmac::Key::new(aws_lc_rs::hmac::HMAC_SHA256, &crate::random::<[u8; 32]>());
         let mut config = EndpointConfig::new(Arc::new(reset_key));
         config.rng_seed(Some(crate::random()));
         let endpoint = Endpoint::new(config, None, socket, runtime)?;

@@ -8,9 +8,9 @@
 
 use std::sync::Arc;
 
+use aws_lc_rs::hmac;
 use quinn::EndpointConfig;
 use quinn_proto::RandomConnectionIdGenerator;
-use ring::hmac;
 
 use crate::local::LocalIdentity;
 

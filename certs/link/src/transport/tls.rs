@@ -242,3 +242,12 @@ impl ServerCertVerifier for KeyPossessionVerifier {
         vec![SignatureScheme::ED25519]
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn dialer_prefers_the_hybrid_key_exchange() {
+        let groups = &super::provider().kx_groups;
+        assert_eq!(groups[0].name(), rustls::NamedGroup::X25519MLKEM768);
+    }
+}

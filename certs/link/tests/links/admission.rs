@@ -12,7 +12,7 @@ use crate::common::authority::{Authority, DAY};
 use crate::common::{
     CLIENT, LIMITS, REPLICA, certified, client, cluster, cluster_of, connect, dial, dial_in,
     eventually, key, listen, listen_in, loopback, policy, raw, raw_authenticated, raw_config,
-    replica, within,
+    raw_config_with, replica, within,
 };
 
 #[tokio::test]
@@ -89,7 +89,16 @@ async fn admission_accepts_the_chains_of_openssl() {
     let as_client = cluster_of(key(1).public(), &policy(member.public(), &roots));
     let as_replica = cluster_of(member.public(), &policy(key(1).public(), &roots));
     let local = |name: &str| certified(&member, &read(&format!("{name}.crt")));
-    for name in ["rsa", "pss", "p384", "ed25519", "intermediate", "no-usage"] {
+    for name in [
+        "rsa",
+        "pss",
+        "p384",
+        "p521",
+        "sha512",
+        "ed25519",
+        "intermediate",
+        "no-usage",
+    ] {
         try_link(&as_client, &other, &local(name))
             .await
             .expect(name);
@@ -106,10 +115,24 @@ async fn admission_accepts_the_chains_of_openssl() {
             "is missing the extended key usage serverAuth",
         ),
         ("incomplete", "append the intermediate certificates"),
-        ("sha1", "with SHA-2"),
+        ("sha1", "with SHA-256"),
+        ("policy", "has a critical extension"),
+        ("directory-names", "constrain directory names"),
     ] {
         let error = refusal(&as_replica, &local(name), &other).await;
         assert!(error.contains(why), "{error}");
+    }
+}
+
+/// Release 0.1.0 has only X25519.
+#[tokio::test]
+async fn admission_accepts_the_hybrid_and_the_old_key_exchange() {
+    use rustls::crypto::aws_lc_rs::kx_group::{X25519, X25519MLKEM768};
+    let (_listener, address) = listen();
+    let pair = (key(CLIENT).self_signed("alice"), key(CLIENT).to_pem());
+    for group in [X25519MLKEM768, X25519] {
+        let config = raw_config_with(group, Some((&pair.0, &pair.1)), b"bts/1");
+        raw(config, address).await.expect("a common group");
     }
 }
 

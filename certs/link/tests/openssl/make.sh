@@ -26,6 +26,7 @@ sign() {
 rm -f roots.crt
 root rsa rsa:2048
 root p384 ec -pkeyopt ec_paramgen_curve:P-384
+root p521 ec -pkeyopt ec_paramgen_curve:P-521
 root ed25519 ed25519
 openssl req -new -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 -subj /CN=p256 -keyout "$scratch/p256.key" -out "$scratch/p256.csr"
 sign rsa p256 basicConstraints=critical,CA:true >"$scratch/p256.crt"
@@ -37,6 +38,14 @@ sign rsa member $both -sha1 >sha1.crt
 sign rsa member extendedKeyUsage=clientAuth >client-only.crt
 sign rsa member basicConstraints=CA:false >no-usage.crt
 sign p384 member $both >p384.crt
+sign p384 member $both -sha512 >sha512.crt
+sign p521 member $both -sha512 >p521.crt
 sign ed25519 member $both >ed25519.crt
 sign p256 member $both >incomplete.crt
 cat incomplete.crt "$scratch/p256.crt" >intermediate.crt
+# limited FILE EXTENSION
+limited() {
+    { cat incomplete.crt && sign rsa p256 "$(printf 'basicConstraints=critical,CA:true\n%b' "$2")"; } >"$1"
+}
+limited policy.crt certificatePolicies=critical,2.5.29.32.0
+limited directory-names.crt 'nameConstraints=critical,permitted;dirName:names\n[names]\nCN=member'

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::num::NonZeroU32;
 use std::str::FromStr;
 
+use aws_lc_rs::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 use bts_client::{Space, template};
 use bts_examples::Result;
-use ring::pbkdf2::{self, PBKDF2_HMAC_SHA256};
 use tokio::task::spawn_blocking;
 
 /// The number of iterations that OWASP recommends for PBKDF2 with SHA-256.

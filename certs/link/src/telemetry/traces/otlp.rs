@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bts_core::codec;
 use bts_core::ids::{ClientId, RequestId};
 use opentelemetry::trace::{Link, SpanContext, SpanKind, Status, TraceState};
@@ -14,7 +15,6 @@ use opentelemetry_sdk::resource::EnvResourceDetector;
 use opentelemetry_sdk::trace::{
     BatchSpanProcessor, Config, SamplingDecision, SpanData, SpanEvents, SpanLinks, SpanProcessor,
 };
-use ring::digest::{SHA256, digest};
 
 use super::{Exporter, Side, Span};
 

@@ -16,6 +16,7 @@ use bts_link::{
 };
 use ed25519_dalek::SigningKey;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, SupportedKxGroup, aws_lc_rs};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -138,9 +139,20 @@ pub(crate) async fn raw(
 }
 
 /// Returns QUIC settings with a certificate in PEM, and any private key.
-#[expect(deprecated)] // BTS uses ring, although ring has no post-quantum key exchange.
 pub(crate) fn raw_config(pair: Option<(&str, &str)>, protocol: &[u8]) -> quinn::ClientConfig {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    raw_config_with(aws_lc_rs::kx_group::X25519MLKEM768, pair, protocol)
+}
+
+/// Works like [`raw_config`], with only this key exchange.
+pub(crate) fn raw_config_with(
+    group: &'static dyn SupportedKxGroup,
+    pair: Option<(&str, &str)>,
+    protocol: &[u8],
+) -> quinn::ClientConfig {
+    let provider = Arc::new(CryptoProvider {
+        kx_groups: vec![group],
+        ..aws_lc_rs::default_provider()
+    });
     let builder = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .expect("TLS 1.3 is there")
