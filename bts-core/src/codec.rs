@@ -124,6 +124,10 @@ impl<'de, const MAX: usize, T: Deserialize<'de>> Visitor<'de> for AtMost<MAX, T>
         }
         let mut elements = Vec::with_capacity(length.min(INITIAL_ELEMENTS_MAX));
         while let Some(element) = list.next_element()? {
+            // JSON does not announce the length.
+            if elements.len() == MAX {
+                return Err(A::Error::invalid_length(MAX + 1, &self));
+            }
             elements.push(element);
         }
         Ok(elements)

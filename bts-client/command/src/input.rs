@@ -1,23 +1,96 @@
-//! Reads the files that the command line names.
+//! Reads the files that the command line names, whole or line by line.
 
-use std::io::{Read, stdin};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, stdin};
 use std::path::Path;
+
+use bts_client::SIZE_LIMIT;
+use bts_link::text;
 
 use crate::exit::Failure;
 
+/// The pipe capacity on Linux, so that one read drains a pipe.
+const READ_BYTES: usize = 64 << 10;
+
+/// Splits an input into the lines of a text, or at NUL bytes.
+pub(crate) struct Lines<R> {
+    input: BufReader<R>,
+    separator: u8,
+    size_limit: u64,
+    /// The number of the latest line.
+    pub(crate) number: u64,
+}
+
+/// Opens a file, or stdin if the name is `-`.
+pub(crate) fn open(file: &Path) -> io::Result<Box<dyn Read + Send>> {
+    if file == Path::new("-") {
+        return Ok(Box::new(stdin()));
+    }
+    Ok(Box::new(File::open(file)?))
+}
+
 /// Reads a file, or stdin if the name is `-`.
 pub(crate) fn read(file: &Path) -> Result<Vec<u8>, Failure> {
-    let bytes = if file == Path::new("-") {
-        let mut bytes = Vec::new();
-        stdin().read_to_end(&mut bytes).map(|_| bytes)
-    } else {
-        std::fs::read(file)
-    };
+    let bytes = open(file).and_then(|input| text::read_at_most(input, SIZE_LIMIT));
     bytes.map_err(|error| Failure::cannot("read", file, error))
 }
 
 /// Reads a file like [`read`], and decodes its text.
 pub(crate) fn read_text(file: &Path) -> Result<String, Failure> {
-    let text = bts_link::text::decode(&read(file)?).map(String::from);
+    let text = text::decode(&read(file)?).map(String::from);
     text.map_err(|error| Failure::cannot("read", file, error))
+}
+
+impl<R: Read> Lines<R> {
+    /// With `null`, the bytes are passed unchanged.
+    pub(crate) fn new(input: R, null: bool, size_limit: u64) -> Self {
+        Self {
+            input: BufReader::with_capacity(READ_BYTES, input),
+            separator: if null { 0 } else { b'\n' },
+            size_limit,
+            number: 0,
+        }
+    }
+
+    /// Returns whether a further line has arrived. It may be blank.
+    pub(crate) fn has_arrived(&self) -> bool {
+        self.input.buffer().contains(&self.separator)
+    }
+
+    /// Returns the next line, which is empty if it is blank. Returns `None` at the end.
+    pub(crate) fn next_line(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let limit = self.size_limit;
+        let bounded = (&mut self.input).take(limit.saturating_add(1));
+        let Some(mut line) = bounded.split(self.separator).next().transpose()? else {
+            return Ok(None);
+        };
+        self.number += 1;
+        if line.len() as u64 > limit {
+            let why = format!(
+                "line {} exceeds the size limit of {limit} bytes",
+                self.number
+            );
+            return Err(io::Error::other(why));
+        }
+        if self.separator != 0 {
+            let invalid = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+            let text = text::decode_line(self.number, &line).map_err(invalid)?;
+            let kept = text.and_then(|text| line.subslice_range(text.as_bytes()));
+            let kept = kept.unwrap_or_default();
+            line.truncate(kept.end);
+            line.drain(..kept.start);
+        }
+        Ok(Some(line))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endless_line_is_refused_at_the_size_limit() {
+        let error = Lines::new(io::repeat(b'a'), false, 9).next_line();
+        assert!(error.is_err_and(|error| error.to_string().starts_with("line 1 exceeds")));
+    }
 }

@@ -163,7 +163,7 @@ impl io::Read for Reader {
 impl Space {
     fn out_all(&self, tuples: Vec<Vec<Value>>) -> Call {
         let tuples: Vec<_> = tuples.into_iter().map(tuple).collect();
-        call!(self, |_client, space| drop(space.out_all(tuples).await?))
+        call!(self, |_client, space| drop(space.out_tuples(tuples).await?))
     }
 
     fn out_file(&self, fields: Vec<Value>, path: PathBuf) -> Call {

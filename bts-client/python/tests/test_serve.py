@@ -1,5 +1,7 @@
 """Tests `bts serve` with curl, and against its OpenAPI file with schemathesis."""
 
+import contextlib
+import http.client
 import itertools
 import json
 import math
@@ -459,3 +461,20 @@ def test_answers_match_the_openapi_file(server):
                 case.validate_response(answer, checks=conformance)
 
             check()
+
+
+def test_large_bodies_are_refused_in_little_memory(bts_command, config):
+    def status_of(path, **body):
+        with contextlib.closing(http.client.HTTPConnection(server.url.removeprefix("http://"))) as connection:
+            connection.request("POST", f"/spaces/a/{path}", json.dumps(body), {"Authorization": f"Bearer {TOKEN}"})
+            return connection.getresponse().status
+
+    def peak_kb():
+        return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{server.process.pid}/status").read_text())[1])
+
+    with Server(bts_command, config, TOKEN, "--size-limit", "10000000") as server:
+        many, before = [1] * 3_000_000, peak_kb()
+        assert status_of("out", tuple=["x" * 20_000_000]) == 413
+        assert [status_of("out", tuple=many), status_of("out", tuple=[1], tasks=many)] == [400, 400]
+        assert peak_kb() - before < 50_000
+        assert status_of("queues/q/map", tasks=many) == 400

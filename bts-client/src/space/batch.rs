@@ -81,6 +81,18 @@ impl<M: Mode> Space<M> {
         self.write_all(Box::new(tuples.into_iter().map(|tuple| to_tuple(&tuple))))
     }
 
+    /// Works like [`out_all`](Self::out_all), but does not copy the tuples.
+    ///
+    /// # Cancel safety
+    ///
+    /// After the future is dropped, the call may have done any part of its work.
+    #[doc(hidden)]
+    pub async fn out_tuples(&self, tuples: Vec<Tuple>) -> Result<Vec<TupleId>, Error> {
+        let checked = |tuple: Tuple| Ok(tuple.check_arity().map(|()| tuple)?);
+        self.write_all(Box::new(tuples.into_iter().map(checked)))
+            .await
+    }
+
     async fn write_all(
         &self,
         mut tuples: Box<dyn Iterator<Item = Result<Tuple, ToTupleError>> + Send + '_>,

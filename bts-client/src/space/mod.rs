@@ -359,6 +359,7 @@ impl<M: Mode> Space<M> {
     /// The call may still take effect after the future is dropped, but at most once.
     pub async fn out<T: Serialize>(&self, tuple: T) -> Result<TupleId, Error> {
         let new = self.entries.options.apply(to_tuple(&tuple)?);
+        drop(tuple);
         calls::run(self.encode_and_write(new, None))
             .await
             .map(TupleId)

@@ -1,21 +1,33 @@
 //! Tuples and templates as JSON lists. Bytes and non-finite floats, which JSON does not support,
 //! are written as objects.
 
-use std::collections::BTreeSet;
-
-use serde::de::DeserializeOwned;
-use serde_json::{Deserializer, Map, Number, Value, json};
+use bts_core::limits::FIELDS_MAX;
+use serde_json::value::RawValue;
+use serde_json::{Deserializer, Value, json};
 
 use super::ParseError;
 use super::escape_json;
 use super::field::{self, Role, TextField, type_named};
 use super::parse::{from_hex, number, special_float};
 use super::show::show_special_float;
-use crate::tuple::{Field, Int, Tuple};
+use crate::tuple::{Field, Tuple, TupleError};
+
+/// A long string is unescaped in pieces of about this size, because serde_json copies it twice.
+const PIECE_BYTES: usize = 1 << 16;
+const OBJECTS: &str = r#"an object is one of {"float": "nan"}, {"bytes": "00ff"}, {"type": "int"}, {"prefix": "a"}, {"taken": 0}"#;
 
 pub(super) fn fields(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
-    let list: Vec<Value> = parse(text)?;
-    parse_list(list, role)
+    let parse = |(index, element): (usize, Result<&str, ParseError>)| {
+        if index == FIELDS_MAX {
+            return Err(TupleError::TooManyFields { fields: index + 1 }.into());
+        }
+        let fits = parse_field(element?).and_then(|field| match field.violation(role) {
+            Some(violation) => Err(violation.into()),
+            None => Ok(field),
+        });
+        fits.map_err(|reason| ParseError::Field { index, reason })
+    };
+    elements(text).enumerate().map(parse).collect()
 }
 
 /// Parses several tuples, written as a JSON list of lists.
@@ -25,14 +37,31 @@ pub(super) fn fields(text: &str, role: Role) -> Result<Vec<TextField>, ParseErro
 /// [`ParseError::Json`] if the text is not a JSON list of lists. [`ParseError::Tuple`] names the
 /// first invalid tuple.
 pub fn parse_tuples(text: &str) -> Result<Vec<Tuple>, ParseError> {
-    let lists: Vec<Vec<Value>> = parse(text)?;
-    let tuple = |(index, list)| {
-        tuple_of(list).map_err(|source| ParseError::Tuple {
-            index,
-            source: Box::new(source),
+    tuples(text).collect()
+}
+
+/// Works like [`parse_tuples`], but parses each tuple on demand.
+pub fn tuples(text: &str) -> impl Iterator<Item = Result<Tuple, ParseError>> {
+    elements(text).enumerate().map(|(index, element)| {
+        let tuple = fields(element?, Role::Tuple).and_then(field::tuple);
+        tuple.map_err(|source| match source {
+            ParseError::Json(_) => source,
+            _ => ParseError::Tuple {
+                index,
+                source: Box::new(source),
+            },
         })
+    })
+}
+
+/// Parses one field of a tuple.
+pub fn parse_value(text: &str) -> Result<Field, ParseError> {
+    let reason = match parse_field(text) {
+        Ok(TextField::Value(field)) => return Ok(field),
+        Ok(other) => other.violation(Role::Tuple).unwrap_or_default().into(),
+        Err(reason) => reason,
     };
-    lists.into_iter().enumerate().map(tuple).collect()
+    Err(ParseError::Field { index: 0, reason })
 }
 
 /// Returns a tuple as a JSON list, which [`super::parse_tuple`] reads.
@@ -45,110 +74,101 @@ pub fn tuple_values(tuple: &Tuple) -> Vec<Value> {
     tuple.fields().iter().map(field_value).collect()
 }
 
-/// Parses a tuple from the elements of a JSON list.
-fn tuple_of(list: Vec<Value>) -> Result<Tuple, ParseError> {
-    parse_list(list, Role::Tuple).and_then(field::tuple)
-}
-
-/// Parses JSON, and rejects input that serde_json would change silently: numbers that no field can
-/// hold, and duplicate keys.
-fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ParseError> {
-    let value = serde_json::from_str(text).map_err(not_json)?;
-    check_tokens(text).map_err(ParseError::Json)?;
-    Ok(value)
-}
-
-/// Checks the numbers and keys of valid JSON. A parsed value no longer shows how they were written.
-fn check_tokens(mut rest: &str) -> Result<(), String> {
-    let mut open_objects = Vec::new();
-    while let Some(first) = rest.chars().next() {
-        let mut length = first.len_utf8();
-        match first {
-            '{' => open_objects.push(BTreeSet::new()),
-            '}' => drop(open_objects.pop()),
-            '"' => {
-                let mut strings = Deserializer::from_str(rest).into_iter::<String>();
-                let text = strings
-                    .next()
-                    .transpose()
-                    .map_err(|error| error.to_string())?;
-                length = strings.byte_offset();
-                if rest[length..].trim_start().starts_with(':')
-                    && let Some((keys, key)) = open_objects.last_mut().zip(text)
-                    && let Some(key) = keys.replace(key)
-                {
-                    return Err(format!("an object has the key {key:?} twice"));
-                }
-            }
-            '-' | '0'..='9' => {
-                let is_end = |c| !matches!(c, '0'..='9' | '-' | '+' | '.' | 'e' | 'E');
-                length = rest.find(is_end).unwrap_or(rest.len());
-                number(&rest[..length])?;
-            }
-            _ => {}
-        }
-        rest = &rest[length..];
-    }
-    Ok(())
+/// Returns the texts of the elements of a JSON list. A `Value` would need many times their memory, and
+/// would turn large integers into floats.
+fn elements(text: &str) -> impl Iterator<Item = Result<&str, ParseError>> {
+    // A vector of zero-sized elements checks the syntax without memory.
+    let checked = serde_json::from_str::<Vec<serde::de::IgnoredAny>>(text);
+    let mut rest = text.trim_start().get(1..).unwrap_or_default();
+    let count = checked.as_ref().map_or(0, Vec::len);
+    let error = checked.err().map(|error| Err(not_json(error)));
+    error.into_iter().chain((0..count).map(move |_| {
+        let mut values = Deserializer::from_str(rest).into_iter::<&RawValue>();
+        let element = values.next().transpose().map_err(not_json)?;
+        rest = &rest[values.byte_offset()..].trim_start()[1..];
+        Ok(element.map_or("", RawValue::get))
+    }))
 }
 
 fn not_json(error: serde_json::Error) -> ParseError {
-    ParseError::Json(error.to_string())
+    ParseError::Json(format!("{:.200}", error.to_string()))
 }
 
-fn parse_list(list: Vec<Value>, role: Role) -> Result<Vec<TextField>, ParseError> {
-    let of_value = |(index, value)| {
-        let found = parse_field(value);
-        let fits = found.and_then(|field| match field.violation(role) {
-            Some(violation) => Err(violation.into()),
-            None => Ok(field),
-        });
-        fits.map_err(|reason| ParseError::Field { index, reason })
-    };
-    list.into_iter().enumerate().map(of_value).collect()
-}
-
-fn parse_field(value: Value) -> Result<TextField, String> {
-    let field = match value {
-        Value::Null => return Ok(TextField::Any),
-        Value::Bool(value) => value.into(),
-        Value::Number(number) => number_field(&number)?,
-        Value::String(text) => Field::Text(text),
-        Value::Array(_) => return Err("a tuple cannot contain a list".into()),
-        Value::Object(object) => return parse_object(&object),
+/// `text` is valid JSON.
+fn parse_field(text: &str) -> Result<TextField, String> {
+    let field = match text.as_bytes() {
+        b"null" => return Ok(TextField::Any),
+        b"true" => true.into(),
+        b"false" => false.into(),
+        [b'"', ..] => Field::Text(string(text)?),
+        [b'[', ..] => return Err("a tuple cannot contain a list".into()),
+        [b'{', ..] => return parse_object(text),
+        _ => number(text)?,
     };
     Ok(TextField::Value(field))
 }
 
-fn number_field(number: &Number) -> Result<Field, String> {
-    let integer = number.as_i128().and_then(|value| Int::try_from(value).ok());
-    let field = integer.map(Field::Int);
-    let field = field.or_else(|| number.as_f64().map(Field::from));
-    field.ok_or_else(|| format!("a tuple cannot contain the number {number}"))
+fn string(text: &str) -> Result<String, String> {
+    let mut rest = unquoted(text).ok_or(OBJECTS)?;
+    let mut string = String::with_capacity(rest.len());
+    while !rest.is_empty() {
+        let piece;
+        (piece, rest) = rest.split_at(end_of_piece(rest));
+        let piece = serde_json::from_str::<String>(&format!("\"{piece}\""));
+        string += &piece.map_err(|error| error.to_string())?;
+    }
+    Ok(string)
 }
 
-fn parse_object(object: &Map<String, Value>) -> Result<TextField, String> {
-    let kinds = r#"an object is one of {"float": "nan"}, {"bytes": "00ff"}, {"type": "int"}, {"prefix": "a"}, {"taken": 0}"#;
-    let mut pairs = object.iter();
-    let (Some((kind, value)), None) = (pairs.next(), pairs.next()) else {
-        return Err(kinds.into());
-    };
-    let field = match (kind.as_str(), value) {
-        ("float", Value::String(text)) => special_float(text).map(|f| TextField::Value(f.into())),
-        ("bytes", Value::String(text)) => {
-            return Ok(TextField::Value(Field::Bytes(from_hex(text)?)));
+/// Returns a position that splits no character, no escape and no surrogate pair.
+fn end_of_piece(escaped: &str) -> usize {
+    let mut end = 0;
+    while end < escaped.len().min(PIECE_BYTES) {
+        end += match escaped.as_bytes()[end..] {
+            [
+                b'\\',
+                b'u',
+                b'd' | b'D',
+                b'8' | b'9' | b'a' | b'b' | b'A' | b'B',
+                ..,
+            ] => 12,
+            [b'\\', b'u', ..] => 6,
+            [b'\\', ..] => 2,
+            _ => 1,
+        };
+    }
+    escaped.ceil_char_boundary(end)
+}
+
+fn unquoted(text: &str) -> Option<&str> {
+    text.strip_prefix('"')?.strip_suffix('"')
+}
+
+fn parse_object(text: &str) -> Result<TextField, String> {
+    /// serde refuses a second member of an externally tagged enum.
+    #[derive(serde::Deserialize)]
+    #[serde(rename_all = "lowercase")]
+    enum Object<'a> {
+        Float(String),
+        Bytes(#[serde(borrow)] &'a RawValue),
+        Type(String),
+        Prefix(String),
+        Taken(usize),
+    }
+    let field = match serde_json::from_str(text).or(Err(OBJECTS))? {
+        Object::Float(text) => special_float(&text).map(|float| TextField::Value(float.into())),
+        Object::Bytes(text) => {
+            let bytes = match unquoted(text.get()) {
+                Some(digits) if !digits.contains('\\') => from_hex(digits),
+                _ => from_hex(&string(text.get())?),
+            };
+            Some(TextField::Value(Field::Bytes(bytes?)))
         }
-        ("type", Value::String(name)) => type_named(name).map(TextField::Typed),
-        ("prefix", Value::String(text)) => Some(TextField::Prefix(text.clone())),
-        ("taken", Value::Number(number)) => {
-            let index = number
-                .as_u64()
-                .and_then(|index| usize::try_from(index).ok());
-            index.map(TextField::Taken)
-        }
-        _ => None,
+        Object::Type(name) => type_named(&name).map(TextField::Typed),
+        Object::Prefix(text) => Some(TextField::Prefix(text)),
+        Object::Taken(index) => Some(TextField::Taken(index)),
     };
-    field.ok_or_else(|| kinds.into())
+    field.ok_or_else(|| OBJECTS.into())
 }
 
 /// Returns the JSON value for a field.
@@ -210,7 +230,25 @@ mod tests {
         }
         assert!(message("[1]").starts_with("invalid JSON: invalid type: integer `1`"));
         assert!(message("[[1]").starts_with("invalid JSON: EOF"));
-        assert!(message(&"[".repeat(100_000)).starts_with("invalid JSON: recursion limit"));
+        assert!(message(&"[".repeat(100_000)).starts_with("invalid JSON: EOF"));
+    }
+
+    #[test]
+    fn json_stops_at_the_limit_on_fields() {
+        let error = parse_tuple(&format!("[{}1]", "1,".repeat(1000))).expect_err("too many");
+        assert_eq!(error, TupleError::TooManyFields { fields: 65 }.into());
+    }
+
+    #[test]
+    fn json_string_survives_each_boundary_of_a_piece() {
+        for offset in 0..30 {
+            let text = format!(
+                r#""{}é\\\ud83d\uDE00\n\u00e9€\"""#,
+                "a".repeat(PIECE_BYTES - offset)
+            );
+            assert_eq!(string(&text).ok(), serde_json::from_str(&text).ok());
+            assert!(string(&text).is_ok());
+        }
     }
 
     #[test]
@@ -219,7 +257,10 @@ mod tests {
             ("18446744073709551616", "is too large"),
             ("-9223372036854775809", "is too large"),
             ("1e-999", "is not a number"),
-            (r#"{"bytes": "00", "byt\u0065s" : "ff"}"#, "twice"),
+            (
+                r#"{"bytes": "00", "byt\u0065s" : "ff"}"#,
+                "an object is one of",
+            ),
         ] {
             let error = parse_tuple(&format!("[{field}]")).expect_err(field);
             assert!(error.to_string().contains(reason), "{error}");

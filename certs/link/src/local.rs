@@ -4,7 +4,7 @@
 //! [`LocalIdentity::signing_key`] with the key that TLS has authenticated.
 
 use std::fmt;
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
@@ -18,6 +18,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use crate::cluster::Cluster;
 use crate::identity::authority::{self, ChainError};
 use crate::identity::{CertificateError, ISSUER_WARNING_DAYS, Identity, Role, Validity, pem};
+use crate::text::read_at_most;
 
 /// Maximum size of a PEM file, in bytes.
 const PEM_BYTES_MAX: u64 = 1 << 20;
@@ -237,15 +238,13 @@ impl Source {
 
     fn read(path: &Path) -> Result<Self, LoadError> {
         let file = path.display().to_string();
-        let failed = |source| LoadError::Read {
-            file: path.display().to_string(),
-            source,
-        };
-        if fs::metadata(path).map_err(failed)?.len() > PEM_BYTES_MAX {
-            return Err(LoadError::TooLarge { file });
+        match File::open(path).and_then(|opened| read_at_most(opened, PEM_BYTES_MAX)) {
+            Ok(text) => Ok(Self { name: file, text }),
+            Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
+                Err(LoadError::TooLarge { file })
+            }
+            Err(source) => Err(LoadError::Read { file, source }),
         }
-        let text = fs::read(path).map_err(failed)?;
-        Ok(Self { name: file, text })
     }
 
     /// Returns the certificate chain and its subject, which is `key` if the chain has this key.

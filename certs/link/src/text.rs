@@ -1,5 +1,7 @@
 //! Decodes the text that people save, type or paste.
 
+use std::io::{self, ErrorKind, Read};
+
 /// Why bytes are not text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} {problem}")]
@@ -8,15 +10,32 @@ pub struct TextError {
     problem: &'static str,
 }
 
+/// Reads all bytes, but fails as soon as there are more than `limit`. A pipe has no length to check first.
+pub fn read_at_most(input: impl Read, limit: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    input
+        .take(limit.saturating_add(1))
+        .read_to_end(&mut bytes)?;
+    let why = || {
+        io::Error::new(
+            ErrorKind::FileTooLarge,
+            format!("it exceeds the limit of {limit} bytes"),
+        )
+    };
+    (bytes.len() as u64 <= limit)
+        .ok_or_else(why)
+        .map(|()| bytes)
+}
+
 /// Returns the text of a file in UTF-8, without a byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<&str, TextError> {
     decode_from(1, bytes)
 }
 
-/// Returns a line without its line end and a byte-order mark, or `None` if the line is blank. Each
+/// Returns a line without its line end, trailing spaces and a byte-order mark, or `None` if the line is blank. Each
 /// line may have a mark, because people concatenate files.
 pub fn decode_line(number: u64, bytes: &[u8]) -> Result<Option<&str>, TextError> {
-    let line = decode_from(number, bytes)?.trim_end_matches(['\r', '\n']);
+    let line = decode_from(number, bytes)?.trim_end_matches(['\r', '\n', ' ']);
     if line.contains('\r') {
         return Err(TextError {
             line: number,
@@ -24,15 +43,6 @@ pub fn decode_line(number: u64, bytes: &[u8]) -> Result<Option<&str>, TextError>
         });
     }
     Ok(Some(line).filter(|line| !line.trim().is_empty()))
-}
-
-/// Returns the lines that are not blank, with their numbers.
-pub fn lines(bytes: &[u8]) -> impl Iterator<Item = Result<(u64, &str), TextError>> {
-    let numbered = (1..).zip(bytes.split(|byte| *byte == b'\n'));
-    numbered.filter_map(|(number, line)| {
-        let line = decode_line(number, line).transpose()?;
-        Some(line.map(|line| (number, line)))
-    })
 }
 
 /// Removes what e-mail and chat add to a single word: white space, line breaks and quotation marks.
@@ -63,9 +73,13 @@ mod tests {
 
     #[test]
     fn lines_of_windows_equal_clean_lines() {
-        let read = |bytes| lines(bytes).collect::<Result<Vec<_>, _>>();
+        let read = |bytes: &'static [u8]| {
+            let lines = (1..).zip(bytes.split(|byte| *byte == b'\n'));
+            let lines = lines.filter_map(|(number, line)| decode_line(number, line).transpose());
+            lines.collect::<Result<Vec<_>, _>>()
+        };
         let saved = "\u{feff}a b \r\n\r\n \n\u{feff}ä".as_bytes();
-        assert_eq!(read(saved), Ok(vec![(1, "a b "), (4, "ä")]));
+        assert_eq!(read(saved), Ok(vec!["a b", "ä"]));
         for (bytes, message) in [
             (&b"a\n\xe4\n"[..], "line 2 is not UTF-8"),
             (b"a\0\n\0", "line 1 contains a NUL"),

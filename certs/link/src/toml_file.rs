@@ -46,14 +46,9 @@ impl TomlFile {
             file: path.display().to_string(),
             reason,
         };
-        let bytes = fs::metadata(path).map_err(|error| failed(error.to_string()))?;
-        if bytes.len() > FILE_BYTES_MAX {
-            return Err(failed(format!(
-                "the file has {} bytes, but the limit is {FILE_BYTES_MAX}",
-                bytes.len()
-            )));
-        }
-        let bytes = fs::read(path).map_err(|error| failed(error.to_string()))?;
+        let bytes =
+            fs::File::open(path).and_then(|file| crate::text::read_at_most(file, FILE_BYTES_MAX));
+        let bytes = bytes.map_err(|error| failed(error.to_string()))?;
         let text = crate::text::decode(&bytes).map_err(|error| failed(error.to_string()))?;
         Ok(Self::given(path, text))
     }

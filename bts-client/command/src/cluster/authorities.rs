@@ -1,6 +1,5 @@
 //! Reads the files that `--authority` names.
 
-use std::fs;
 use std::path::PathBuf;
 
 use bts_link::read_authorities;
@@ -11,7 +10,7 @@ use crate::exit::Failure;
 pub(crate) fn read(paths: &[PathBuf]) -> Result<Vec<Vec<u8>>, Failure> {
     let mut authorities = Vec::new();
     for path in paths {
-        let pem = fs::read(path).map_err(|error| Failure::cannot("read", path, error))?;
+        let pem = crate::input::read(path)?;
         let read = read_authorities(&pem);
         authorities.extend(read.map_err(|why| Failure::cannot("use", path, why))?);
     }

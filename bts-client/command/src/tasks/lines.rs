@@ -1,6 +1,6 @@
 //! Reads tasks from the standard input.
 
-use std::io::{self, BufRead, BufReader, IsTerminal, Read, stdin};
+use std::io::{self, IsTerminal, Read, stdin};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -11,29 +11,19 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::field;
 use crate::exit::{Exit, Failure};
+use crate::input::Lines;
 use crate::output::Output;
 
 /// Size of the read-ahead buffer, which lets `map` learn the number of lines early. Each line
 /// counts with an overhead of `LINE_BYTES`.
 const AHEAD_BYTES: usize = 64 << 20;
 const LINE_BYTES: usize = 64;
-/// The pipe capacity on Linux, so that one read drains a pipe.
-const READ_BYTES: usize = 64 << 10;
 
 /// How far the input has been read.
 #[derive(Default)]
 pub(super) struct InputProgress {
     lines: AtomicU64,
     ended: OnceLock<io::Result<()>>,
-}
-
-/// Splits the input into tasks.
-struct Splitter<R> {
-    input: BufReader<R>,
-    /// Whether tasks end with NUL, and are passed unchanged.
-    null: bool,
-    size_limit: u64,
-    number: u64,
 }
 
 /// Returns the lines that are not blank, which end with NUL if `null` is set. After the last one, call
@@ -56,9 +46,9 @@ pub(super) fn read(
     );
     let (shared, runtime) = (Arc::clone(&reading), Handle::current());
     std::thread::spawn(move || {
-        let mut splitter = Splitter::new(stdin(), null, size_limit);
+        let mut input = Lines::new(stdin(), null, size_limit);
         let ended = loop {
-            let lines = match splitter.arrived() {
+            let lines = match arrived(&mut input) {
                 Ok(lines) if !lines.is_empty() => lines,
                 ended => break ended.map(drop),
             };
@@ -78,48 +68,16 @@ pub(super) fn read(
     (lines.map(field).boxed(), reading)
 }
 
-impl<R: Read> Splitter<R> {
-    fn new(input: R, null: bool, size_limit: u64) -> Self {
-        Self {
-            input: BufReader::with_capacity(READ_BYTES, input),
-            null,
-            size_limit,
-            number: 0,
-        }
+/// Waits for a line that is not blank, and returns it with all further buffered lines. Returns no
+/// lines at the end of the input.
+fn arrived(input: &mut Lines<impl Read>) -> io::Result<Vec<Vec<u8>>> {
+    let mut lines = Vec::new();
+    while (lines.is_empty() || input.has_arrived())
+        && let Some(line) = input.next_line()?
+    {
+        lines.extend(Some(line).filter(|line| !line.is_empty()));
     }
-
-    /// Waits for a task, and returns it with all further buffered tasks. Returns no tasks at the end
-    /// of the input.
-    fn arrived(&mut self) -> io::Result<Vec<Vec<u8>>> {
-        let separator = if self.null { 0 } else { b'\n' };
-        let mut lines = Vec::new();
-        while lines.is_empty() || self.input.buffer().contains(&separator) {
-            let bounded = (&mut self.input).take(self.size_limit.saturating_add(1));
-            let Some(line) = bounded.split(separator).next().transpose()? else {
-                break;
-            };
-            self.number += 1;
-            lines.extend(self.task_in(line).map_err(io::Error::other)?);
-        }
-        Ok(lines)
-    }
-
-    fn task_in(&self, line: Vec<u8>) -> Result<Option<Vec<u8>>, String> {
-        let Self {
-            number, size_limit, ..
-        } = *self;
-        if line.len() as u64 > size_limit {
-            return Err(format!(
-                "line {number} exceeds the size limit of {size_limit} bytes"
-            ));
-        }
-        if self.null {
-            return Ok(Some(line).filter(|line| !line.is_empty()));
-        }
-        let text = bts_link::text::decode_line(number, &line)
-            .map_err(|error| format!("{error}. With --null, tasks may contain any other bytes"))?;
-        Ok(text.map(Vec::from))
-    }
+    Ok(lines)
 }
 
 impl InputProgress {
@@ -142,7 +100,11 @@ impl InputProgress {
         let Some(Err(error)) = self.ended.get() else {
             return Ok(());
         };
-        let message = format!("cannot read the standard input: {error}");
+        let advice = match error.kind() {
+            io::ErrorKind::InvalidData => ". With --null, tasks may contain any other bytes",
+            _ => "",
+        };
+        let message = format!("cannot read the standard input: {error}{advice}");
         Err(Failure::new(Exit::Usage, message))
     }
 }
@@ -154,16 +116,10 @@ mod tests {
     #[test]
     fn lines_of_one_read_stay_together_and_wait_for_no_other() {
         let reads = b"a\n\nb\nc".chain(&b"d\n\n"[..]).chain(&b"\n"[..]);
-        let mut input = Splitter::new(reads.chain(&b"e"[..]), false, 2);
+        let mut input = Lines::new(reads.chain(&b"e"[..]), false, 2);
         for expected in ["a b", "cd", "e", ""] {
-            let lines = input.arrived().unwrap();
+            let lines = arrived(&mut input).unwrap();
             assert_eq!(lines.join(&b' '), expected.as_bytes());
         }
-    }
-
-    #[test]
-    fn endless_line_is_refused_at_the_size_limit() {
-        let error = Splitter::new(io::repeat(b'a'), false, 9).arrived();
-        assert!(error.is_err_and(|error| error.to_string().starts_with("line 1 exceeds")));
     }
 }

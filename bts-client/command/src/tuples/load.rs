@@ -1,29 +1,47 @@
-//! `bts load`: bulk-loads the tuples of a file.
+//! `bts load`: bulk-loads the tuples of a file. A first pass checks all tuples, and a second pass
+//! writes them, so that neither needs more than a batch in memory.
 
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
 use std::path::Path;
 
-use bts_client::text::{parse_tuple, parse_tuples};
-use bts_client::{Mode, Space, Tuple};
-use bts_link::text::{self, TextError};
+use bts_client::text::{json, parse_tuple};
+use bts_client::{Field, Mode, Space, Tuple};
+use bts_link::text;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::exit::{Exit, Failure, after_writes};
-use crate::input::read;
+use crate::input::{self, Lines};
 use crate::output::Output;
 
-/// Number of tuples between two updates of the progress bar.
+/// A batch ends with this many tuples, or once it has this many bytes.
 const BATCH: usize = 1024;
+const BATCH_BYTES: usize = 16 << 20;
+/// The syntax is told from this many bytes at the start.
+const HEAD_BYTES: u64 = 4096;
+
+type Tuples<'a> = Box<dyn Iterator<Item = Result<Tuple, String>> + Send + 'a>;
+
+enum Source {
+    /// A tuple on each line, in either syntax.
+    Lines(File),
+    /// A JSON list of lists.
+    List(Vec<u8>),
+}
 
 pub(crate) async fn run<M: Mode>(
     space: &Space<M>,
     file: &Path,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let tuples = parse(&read(file)?)
-        .map_err(|error| Failure::new(Exit::Usage, format!("{}: {error}", file.display())))?;
-    let total = tuples.len();
+    let limit = space.size_limit();
+    let invalid = |error| Failure::new(Exit::Usage, format!("{}: {error}", file.display()));
+    let source = Source::open(file, limit).map_err(|error| Failure::cannot("read", file, error))?;
+    let count = |count, tuple: Result<_, _>| tuple.map(|_| count + 1);
+    let total = source.tuples(limit).try_fold(0, count).map_err(invalid)?;
     let mut loaded = 0;
-    let written = write(space, tuples, &mut loaded).await;
+    let tuples = source.tuples(limit).map(|tuple| tuple.map_err(invalid));
+    let written = write(space, tuples, total, &mut loaded).await;
     written.map_err(|failure| {
         let message = format!(
             "{}\n{loaded} of {total} tuples were loaded, and perhaps some more",
@@ -39,45 +57,112 @@ pub(crate) async fn run<M: Mode>(
     Ok(Exit::Done)
 }
 
-/// Parses a JSON list of lists, or a tuple on each line, in either syntax.
-pub(super) fn parse(bytes: &[u8]) -> Result<Vec<Tuple>, String> {
-    let text = text::decode(bytes).map_err(|error| error.to_string())?;
-    // A tuple cannot contain a list.
-    let in_list = text.trim_start().strip_prefix('[');
-    if in_list.is_some_and(|rest| rest.trim_start().starts_with(['[', ']'])) {
-        return parse_tuples(text).map_err(|error| error.to_string());
+/// Parses a tuple on each line, in either syntax.
+pub(super) fn parse_lines<'a>(input: impl Read + Send + 'a, size_limit: u64) -> Tuples<'a> {
+    let mut lines = Lines::new(input, false, size_limit);
+    Box::new(std::iter::from_fn(move || {
+        let mut filled = std::iter::from_fn(|| lines.next_line().transpose());
+        let line = filled.find(|line| !line.as_ref().is_ok_and(Vec::is_empty))?;
+        Some(line.map_err(|error| error.to_string()).and_then(|line| {
+            let tuple = parse_tuple(&String::from_utf8_lossy(&line));
+            tuple.map_err(|error| format!("line {}: {error}", lines.number))
+        }))
+    }))
+}
+
+impl Source {
+    fn open(path: &Path, size_limit: u64) -> io::Result<Self> {
+        let (mut input, mut head) = (input::open(path)?, Vec::new());
+        (&mut input).take(HEAD_BYTES).read_to_end(&mut head)?;
+        let mut all = head.chain(input);
+        // A tuple cannot contain a list.
+        let text = String::from_utf8_lossy(&head);
+        let in_list = text
+            .trim_start_matches('\u{feff}')
+            .trim_start()
+            .strip_prefix('[');
+        if in_list.is_some_and(|rest| rest.trim_start().starts_with(['[', ']'])) {
+            return text::read_at_most(all, size_limit).map(Self::List);
+        }
+        if path != Path::new("-") && path.is_file() {
+            return File::open(path).map(Self::Lines);
+        }
+        // A pipe can be read only once. The copy has no name, and stops at the first bad line.
+        let mut copy = io::BufWriter::new(tempfile::tempfile()?);
+        let mut lines = Lines::new(&mut all, false, size_limit);
+        while let Some(line) = lines.next_line()? {
+            copy.write_all(&line)?;
+            copy.write_all(b"\n")?;
+        }
+        Ok(Self::Lines(copy.into_inner()?))
     }
-    let tuple = |line: Result<_, TextError>| {
-        let (number, line) = line.map_err(|error| error.to_string())?;
-        parse_tuple(line).map_err(|error| format!("line {number}: {error}"))
-    };
-    text::lines(bytes).map(tuple).collect()
+
+    fn tuples(&self, size_limit: u64) -> Tuples<'_> {
+        let tuples: Result<Tuples<'_>, String> = match self {
+            Self::Lines(file) => match (&*file).rewind() {
+                Ok(()) => Ok(parse_lines(file, size_limit)),
+                Err(error) => Err(error.to_string()),
+            },
+            Self::List(bytes) => match text::decode(bytes) {
+                Ok(text) => Ok(Box::new(
+                    json::tuples(text).map(|it| it.map_err(|error| error.to_string())),
+                )),
+                Err(error) => Err(error.to_string()),
+            },
+        };
+        tuples.unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
+    }
 }
 
 async fn write<M: Mode>(
     space: &Space<M>,
-    tuples: Vec<Tuple>,
+    mut tuples: impl Iterator<Item = Result<Tuple, Failure>>,
+    total: u64,
     loaded: &mut usize,
 ) -> Result<(), Failure> {
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} tuples, {per_sec}, {eta} left");
-    let bar = ProgressBar::new(tuples.len() as u64)
-        .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    for batch in tuples.chunks(BATCH) {
-        let written = space.out_all(batch).await;
+    let bar =
+        ProgressBar::new(total).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
+    loop {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < BATCH
+            && bytes < BATCH_BYTES
+            && let Some(tuple) = tuples.next().transpose()?
+        {
+            bytes += tuple.fields().iter().map(bytes_of).sum::<usize>();
+            batch.push(tuple);
+        }
+        if batch.is_empty() {
+            bar.finish_and_clear();
+            return Ok(());
+        }
+        let written = space.out_tuples(batch).await;
         *loaded += written.map_err(|error| after_writes(*loaded, error))?.len();
         bar.set_position(*loaded as u64);
     }
-    bar.finish_and_clear();
-    Ok(())
+}
+
+fn bytes_of(field: &Field) -> usize {
+    match field {
+        Field::Text(text) => text.len(),
+        Field::Bytes(bytes) => bytes.len(),
+        _ => 0,
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn parse(text: &str) -> Result<Vec<Tuple>, String> {
+        let file = tempfile::NamedTempFile::new().expect("disk space");
+        std::fs::write(&file, text).expect("disk space");
+        let source = Source::open(file.path(), 100).expect("it is there");
+        source.tuples(100).collect()
+    }
+
     #[test]
     fn load_reads_json_and_lines() {
-        let parse = |text: &str| parse(text.as_bytes());
         let json = parse("\n[[\"a\", 1],\n [\"b\", 2]]\n");
         let lines = parse("(\"a\", 1)\n\n(\"b\", 2)\n");
         assert_eq!(json, lines);

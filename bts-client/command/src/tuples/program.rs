@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 use std::ffi::OsString;
 
-use bts_client::{Client, Field, Mode, Outcome, Space, Template, Tuple};
+use bts_client::{COMMIT_TUPLES_MAX, Client, Field, Mode, Outcome, Space, Template, Tuple};
 use tokio::process::Command;
 
 use super::{check_field, load};
@@ -106,6 +106,9 @@ impl Program {
             let advice = "print one tuple on each line, and all other output on stderr";
             Outcome::Failed(format!("invalid output of {name}: {reason}; {advice}"))
         };
-        load::parse(printed).map_or_else(invalid, Outcome::Done)
+        // The commit refuses one tuple too many.
+        let tuples = load::parse_lines(printed, self.size_limit).take(COMMIT_TUPLES_MAX + 1);
+        let tuples: Result<_, _> = tuples.collect();
+        tuples.map_or_else(invalid, Outcome::Done)
     }
 }

@@ -18,7 +18,8 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::answers::{self, Done};
-use super::json::{Answer, Kind, Problem, answer, parse};
+use super::body::{parse, parse_large};
+use super::json::{Answer, Kind, Problem, answer};
 use super::requests::{Decline, Deliver, Fail, Release, Renew, Work};
 use super::tasks::{Names, Queue, within};
 use super::{Server, Shared};
@@ -71,7 +72,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 }
 
 async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let work: Work = parse(&body)?;
+    let work: Work = parse(body)?;
     let (claims, mut queue) = (&server.claims, server.queue(&names, None)?);
     if let Some(clients) = &work.trust {
         queue = queue.trust(server.keys_of(clients)?);
@@ -92,7 +93,7 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
 }
 
 async fn renew(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
-    let Renew { report } = parse(&body)?;
+    let Renew { report } = parse_large(body, "report")?;
     let mut by_name = lock(&server.claims.by_name);
     let held = by_name.get_mut(&name);
     let held = held.filter(|held| !held.claimed.is_lost());
@@ -107,12 +108,12 @@ async fn renew(State(server): Shared, Path(name): Path<String>, body: Bytes) -> 
 }
 
 async fn deliver(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
-    let result = parse::<Deliver>(&body)?.result.parse()?;
+    let result = parse_large::<Deliver>(body, "result")?.result.0;
     server.claims.end(&name, Some(Outcome::Done(result))).await
 }
 
 async fn fail(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
-    let fail: Fail = parse(&body)?;
+    let fail: Fail = parse_large(body, "error")?;
     let outcome = match (fail.retry.unwrap_or(true), fail.retry_after) {
         (true, None) => Outcome::Failed(fail.error),
         (true, Some(time)) => Outcome::RetryAfter(time.0, fail.error),
@@ -125,12 +126,12 @@ async fn fail(State(server): Shared, Path(name): Path<String>, body: Bytes) -> A
 }
 
 async fn decline(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
-    let outcome = Outcome::Declined(parse::<Decline>(&body)?.reason);
+    let outcome = Outcome::Declined(parse_large::<Decline>(body, "reason")?.reason);
     server.claims.end(&name, Some(outcome)).await
 }
 
 async fn release(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
-    let Release { delay } = parse(&body)?;
+    let Release { delay } = parse(body)?;
     let (claims, delay) = (&server.claims, delay.map(|delay| delay.0));
     match claims.of_tuple(&name) {
         Ok(claim) => {

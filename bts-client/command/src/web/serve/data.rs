@@ -6,7 +6,6 @@ use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
-use bts_client::text::{parse_replacement, parse_template, parse_tuple};
 use bts_client::views::Author;
 use bts_client::{Authored, Error, Event, Field, Query, Space, Tuple, WatchOptions, as_one_call};
 use futures_util::{StreamExt, stream};
@@ -14,7 +13,8 @@ use futures_util::{StreamExt, stream};
 use super::answers::{
     All, Count, Deleted, Done, Events, Found, Key, KeyEvents, Keys, Locks, Spaces, Version,
 };
-use super::json::{Answer, Kind, answer, answer_lines, parse};
+use super::body::{parse, parse_large};
+use super::json::{Answer, Kind, answer, answer_lines};
 use super::requests::{Empty, Find, KeyPrefix, Out, Set, Swap, Watch};
 use super::{Server, Shared};
 use crate::keys::{self, lists};
@@ -56,7 +56,7 @@ pub(super) fn routes() -> Router<Arc<Server>> {
 }
 
 async fn list_spaces(State(server): Shared, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let spaces = server.client.spaces().await?;
     let spaces = spaces
         .iter()
@@ -67,7 +67,7 @@ async fn list_spaces(State(server): Shared, body: Bytes) -> Answer {
 }
 
 async fn list_keys(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
-    let KeyPrefix { prefix } = parse(&body)?;
+    let KeyPrefix { prefix } = parse(body)?;
     let keys = server.space(&space, None)?.keys(&prefix).await?;
     let keys = keys.iter().map(|key| lists::key_view(&server.client, key));
     answer(Keys {
@@ -76,7 +76,7 @@ async fn list_keys(State(server): Shared, Path(space): Path<String>, body: Bytes
 }
 
 async fn watch_keys(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
-    let KeyPrefix { prefix } = parse(&body)?;
+    let KeyPrefix { prefix } = parse(body)?;
     let space = server.space(&space, None)?;
     let events = space.watch_keys::<Field>(&prefix).await?;
     answer_lines(events.map(move |event| match event {
@@ -86,7 +86,7 @@ async fn watch_keys(State(server): Shared, Path(space): Path<String>, body: Byte
 }
 
 async fn list_locks(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let locks = server.space(&space, None)?.locks().await?;
     let locks = locks
         .iter()
@@ -102,11 +102,8 @@ async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> A
         ttl,
         lists,
         timeout,
-    } = parse(&body)?;
-    let (space, tuple) = (
-        server.writing(&space, timeout, ttl, &lists)?,
-        parse_tuple(&tuple.0)?,
-    );
+    } = parse_large(body, "tuple")?;
+    let (space, tuple) = (server.writing(&space, timeout, ttl, &lists)?, tuple.0);
     unless_sealed(&space, space.out(tuple)).await?;
     answer(Done {})
 }
@@ -117,9 +114,9 @@ async fn find(
     body: Bytes,
     how: Search,
 ) -> Answer {
-    let Find { template, timeout } = parse(&body)?;
+    let Find { template, timeout } = parse(body)?;
     let space = server.space(&space, timeout)?;
-    let query = parse_template(&template.0)?.with_author();
+    let query = template.0.with_author();
     // Nothing may be awaited after a take. A caller that disconnects there would lose the tuple.
     let tuple = match how {
         Search::Rd => Some(space.rd(query).await?),
@@ -147,9 +144,9 @@ async fn swap(State(server): Shared, Path(space): Path<String>, body: Bytes, wai
         ttl,
         lists,
         timeout,
-    } = parse(&body)?;
+    } = parse_large(body, "tuple")?;
     let space = server.writing(&space, timeout, ttl, &lists)?;
-    let (template, new) = (parse_template(&template.0)?, parse_replacement(&tuple.0)?);
+    let (template, new) = (template.0, tuple.0);
     new.check(template.arity())
         .map_err(|error| Kind::Invalid.because(error))?;
     let fill = move |old: Authored<Tuple>| new.fill(&old.value).expect("the fields were checked");
@@ -166,9 +163,9 @@ async fn watch(State(server): Shared, Path(space): Path<String>, body: Bytes) ->
         template,
         existing,
         taken,
-    } = parse(&body)?;
+    } = parse(body)?;
     let space = server.space(&space, None)?;
-    let query = parse_template(&template.0)?.with_author();
+    let query = template.0.with_author();
     let events = space
         .watch_with(
             query,
@@ -189,7 +186,7 @@ async fn get_key(
     Path((space, key)): Path<(String, String)>,
     body: Bytes,
 ) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let key = server.space(&space, None)?.key(&key);
     let current = key.get_with_author::<Field>().await?;
     let value = current
@@ -215,11 +212,8 @@ async fn set_key(
         ttl,
         lists,
         timeout,
-    } = parse(&body)?;
-    let (space, value) = (
-        server.writing(&space, timeout, ttl, &lists)?,
-        value.parse()?,
-    );
+    } = parse(body)?;
+    let (space, value) = (server.writing(&space, timeout, ttl, &lists)?, value.0);
     let key = space.key(&key);
     let Some(version) = if_version else {
         let version = unless_sealed(&space, key.set(value)).await?;
@@ -238,7 +232,7 @@ async fn delete_key(
     Path((space, key)): Path<(String, String)>,
     body: Bytes,
 ) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let key = server.space(&space, None)?.key(&key);
     let deleted = key.delete().await?;
     answer(Deleted { deleted })

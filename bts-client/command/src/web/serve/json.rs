@@ -1,18 +1,15 @@
-//! Parses the bodies of requests, and encodes responses and errors.
+//! Encodes responses and errors.
 
 use std::fmt::Display;
 
-use axum::body::{Body, Bytes};
+use axum::body::Body;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bts_client::tasks::FailureReason;
-use bts_client::text::ParseError;
 use bts_client::{Effect, Error, ErrorKind};
 use futures_util::{Stream, StreamExt};
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
-use serde_json::json;
 
 pub(super) const JSON: &str = "application/json";
 pub(super) const NDJSON: &str = "application/x-ndjson";
@@ -30,21 +27,7 @@ pub(super) fn answer_lines(lines: impl Stream<Item = impl Serialize> + Send + 's
 }
 
 fn line_of(value: impl Serialize) -> String {
-    format!("{}\n", json!(value))
-}
-
-/// Parses a JSON object, whatever the content type is. An empty body means `{}`.
-pub(super) fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, Problem> {
-    // Parsing into a `Value` first would drop duplicate members, and turn large integers into
-    // floats.
-    let parsed = match body.trim_ascii_start() {
-        [] => serde_json::from_str("{}"),
-        [b'{', ..] => serde_json::from_slice(body),
-        _ => return Err(Kind::Invalid.because("the body must be a JSON object")),
-    };
-    parsed.map_err(|error| {
-        Kind::Invalid.because(format!("the body is invalid: {error}; see /openapi.yaml"))
-    })
+    serde_json::to_string(&value).expect("the keys of all answers are strings") + "\n"
 }
 
 #[derive(Clone, Copy, Serialize, JsonSchema)]
@@ -150,11 +133,5 @@ impl From<Error> for Problem {
             reason,
             ..kind.because(error)
         }
-    }
-}
-
-impl From<ParseError> for Problem {
-    fn from(error: ParseError) -> Self {
-        Kind::Invalid.because(error)
     }
 }

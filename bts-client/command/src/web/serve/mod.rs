@@ -5,10 +5,12 @@
 //! operation. If a cancelled take wins, the client puts the tuple back.
 
 mod answers;
+mod body;
 mod claims;
 mod commits;
 mod data;
 mod json;
+mod keep_alive;
 mod requests;
 #[cfg(test)]
 mod schemas;
@@ -84,9 +86,12 @@ impl Serve {
             .merge(tasks::routes())
             .merge(claims::routes())
             .merge(commits::routes())
-            .layer(DefaultBodyLimit::max(
-                size_limit.try_into().unwrap_or(usize::MAX),
+            .layer(DefaultBodyLimit::disable())
+            .layer(middleware::from_fn_with_state(
+                server.clone(),
+                body::collect,
             ))
+            .layer(middleware::from_fn(keep_alive::for_fetch))
             .layer(middleware::from_fn(refuse_query))
             .layer(middleware::from_fn_with_state(server.clone(), guard))
             .route(
@@ -225,16 +230,13 @@ async fn errors_as_json(response: Response) -> Response {
         .is_some_and(|content_type| content_type == JSON);
     let problem = match response.status() {
         status if is_json || status.is_success() => return response,
-        StatusCode::PAYLOAD_TOO_LARGE => {
-            Kind::TooLarge.because("the body is too large: raise --size-limit")
-        }
         StatusCode::NOT_FOUND => {
             Kind::NoSuchPath.because("there is no such path: see /openapi.yaml")
         }
         StatusCode::METHOD_NOT_ALLOWED => {
             Kind::WrongMethod.because("this path needs another method: see /openapi.yaml")
         }
-        _ => Kind::Invalid.because("the path is not UTF-8, or the body is incomplete"),
+        _ => Kind::Invalid.because("the path is not UTF-8"),
     };
     problem.into_response()
 }

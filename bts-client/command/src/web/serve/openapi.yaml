@@ -720,7 +720,7 @@ components:
       type: "object"
       additionalProperties: false
       properties:
-        tasks: {"type":"array","items":{"$ref":"#/components/schemas/Field"}}
+        tasks: {"type":"array","items":{"$ref":"#/components/schemas/Field"},"maxItems":1000000}
         attempts: {"type":["integer","null"],"description":"Number of attempts, including the first [default: 3]","minimum":1}
         backoff: {"title":"Seconds","type":["number","null"],"minimum":0.0,"maximum":1000000000.0,"description":"Delay after the first failed attempt. It doubles after each further failure [default: 3]"}
         time_limit: {"title":"Seconds","type":["number","null"],"minimum":0.1,"maximum":1000000000.0,"description":"Time after which an attempt is stopped, and counts as failed [default: none]"}

@@ -2,15 +2,21 @@
 
 use std::borrow::Cow;
 
+use bts_client::COMMIT_TUPLES_MAX;
 use bts_client::tasks::TaskState;
-use bts_client::text::{ParseError, parse_tuple};
+use bts_client::text::json::parse_value;
+use bts_client::text::{ParseError, SwapTuple, parse_replacement, parse_template, parse_tuple};
 use bts_client::views::{self, object_with};
+use bts_core::codec::at_most;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer, de};
 use serde_json::json;
 use serde_json::value::RawValue;
 
 use crate::options::{Limits, Lists, Needs, Retention, Schedule, Seconds, SecondsOrZero, Signers};
+
+/// The maximum number of inputs of a map, whose results the server keeps until the last one arrives.
+const MAP_TASKS_MAX: usize = 1_000_000;
 
 /// Derives the parser and the schema of each request. serde still rejects unknown members if a
 /// request flattens a group of options, unless that group flattens another one.
@@ -74,7 +80,8 @@ requests! {
     }
 
     pub(super) struct Commit {
-        #[schemars(length(max = bts_client::COMMIT_TUPLES_MAX))]
+        #[serde(deserialize_with = "at_most::<COMMIT_TUPLES_MAX, _, _>")]
+        #[schemars(length(max = COMMIT_TUPLES_MAX))]
         pub(super) tuples: Vec<Tuple>,
     }
 
@@ -111,6 +118,8 @@ requests! {
     }
 
     pub(super) struct Map {
+        #[serde(deserialize_with = "at_most::<MAP_TASKS_MAX, _, _>")]
+        #[schemars(length(max = MAP_TASKS_MAX))]
         pub(super) tasks: Vec<Field>,
         #[serde(flatten)]
         pub(super) limits: Limits,
@@ -188,31 +197,37 @@ requests! {
     }
 }
 
-// The text of a field. A `Value` would turn large integers into floats.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(inline, rename = "FieldText")]
-pub(super) struct Field(#[schemars(with = "views::Field")] Box<RawValue>);
+pub(super) struct Field(
+    #[serde(deserialize_with = "field")]
+    #[schemars(with = "views::Field")]
+    pub(super) bts_client::Field,
+);
 
-impl Field {
-    pub(super) fn parse(&self) -> Result<bts_client::Field, ParseError> {
-        Ok(parse_tuple(&format!("[{}]", self.0))?.0.swap_remove(0))
+fn field<'de, D: Deserializer<'de>>(body: D) -> Result<bts_client::Field, D::Error> {
+    parse_value(<&RawValue>::deserialize(body)?.get()).map_err(de::Error::custom)
+}
+
+fn list<'de, D: Deserializer<'de>, T>(
+    body: D,
+    parse: fn(&str) -> Result<T, ParseError>,
+) -> Result<T, D::Error> {
+    match <&RawValue>::deserialize(body)?.get() {
+        text if text.starts_with('[') => parse(text).map_err(de::Error::custom),
+        _ => Err(de::Error::custom("expected a list of fields")),
     }
 }
 
-/// Defines the text of a JSON list, for the parsers of the library. Each element is a field, or
-/// matches one of the further schemas.
+/// Defines a JSON list that a parser of the library reads. Each element is a field, or matches one of
+/// the further schemas.
 macro_rules! list {
-    ($name:ident, $description:literal $(, $further:expr)*) => {
-        #[derive(Deserialize)]
-        #[serde(try_from = "Box<RawValue>")]
-        pub(super) struct $name(pub(super) Box<str>);
+    ($name:ident($parsed:ty), $parse:expr, $description:literal $(, $further:expr)*) => {
+        pub(super) struct $name(pub(super) $parsed);
 
-        impl TryFrom<Box<RawValue>> for $name {
-            type Error = &'static str;
-
-            fn try_from(value: Box<RawValue>) -> Result<Self, Self::Error> {
-                let is_list = value.get().starts_with('[');
-                is_list.then(|| Self(value.into())).ok_or("expected a list of fields")
+        impl<'de> Deserialize<'de> for $name {
+            fn deserialize<D: Deserializer<'de>>(body: D) -> Result<Self, D::Error> {
+                list(body, $parse).map(Self)
             }
         }
 
@@ -229,9 +244,14 @@ macro_rules! list {
     };
 }
 
-list!(Tuple, "The fields of a tuple.");
 list!(
-    Template,
+    Tuple(bts_client::Tuple),
+    parse_tuple,
+    "The fields of a tuple."
+);
+list!(
+    Template(bts_client::Template),
+    parse_template,
     "A field matches an equal field, a type matches any field of that type, a prefix matches the strings that begin with it, and null matches anything.",
     json!({ "type": "null" }),
     object_with(
@@ -241,7 +261,8 @@ list!(
     object_with("prefix", json!({ "type": "string" }))
 );
 list!(
-    Replacement,
+    Replacement(SwapTuple),
+    parse_replacement,
     "The new tuple. `taken` stands for a field of the old tuple, counted from 0.",
     object_with("taken", json!({ "type": "integer", "minimum": 0 }))
 );

@@ -16,8 +16,9 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use super::answers::{
     self, Changed, Count, FinishedTask, Mapped, OneQueue, Pushed, Queues, Workers,
 };
+use super::body::{parse, parse_large};
 use super::data::unless_sealed;
-use super::json::{Answer, Kind, Problem, answer, answer_lines, parse};
+use super::json::{Answer, Kind, Problem, answer, answer_lines};
 use super::requests::{Clear, Empty, List, Map, Push, Results, Wait};
 use super::{Server, Shared};
 use crate::options::Seconds;
@@ -69,21 +70,21 @@ pub(super) async fn within<T>(
 }
 
 async fn queues(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let queues = server.space(&space, None)?.queues().await?;
     let queues = queues.iter().map(Into::into).collect();
     answer(Queues { queues })
 }
 
 async fn workers(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let workers = server.space(&space, None)?.workers().await?;
     let workers = workers.iter().map(Into::into).collect();
     answer(Workers { workers })
 }
 
 async fn counts(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let queue = server.queue(&names, None)?;
     answer(OneQueue {
         queue: (&queue.info().await?).into(),
@@ -92,7 +93,7 @@ async fn counts(State(server): Shared, Path(names): Path<Names>, body: Bytes) ->
 }
 
 async fn clear(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let Clear { all } = parse(&body)?;
+    let Clear { all } = parse(body)?;
     let queue = server.queue(&names, None)?;
     let count = if all {
         queue.clear_all().await?
@@ -103,18 +104,18 @@ async fn clear(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
 }
 
 async fn retry_failed(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let count = server.queue(&names, None)?.retry_failed().await?;
     answer(Count { count })
 }
 
 async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let push: Push = parse(&body)?;
+    let push: Push = parse_large(body, "task")?;
     let space = server.space(&names.0, push.timeout)?;
     let queue = push.limits.apply(space.tasks(&names.1));
     let queue = push.needs.apply(push.retention.apply(queue));
     let queue = push.signers.apply(queue, |names| server.keys_of(names))?;
-    let pushing = queue.push_with(push.task.parse()?, push.schedule.push());
+    let pushing = queue.push_with(push.task.0, push.schedule.push());
     let task = unless_sealed(&space, pushing).await?;
     answer(Pushed {
         id: task.id().into(),
@@ -123,12 +124,11 @@ async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
 }
 
 async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let map: Map = parse(&body)?;
+    let map: Map = parse_large(body, "tasks")?;
     let space = server.space(&names.0, None)?;
     let queue = map.needs.apply(map.limits.apply(space.tasks(&names.1)));
     let queue = map.signers.apply(queue, |names| server.keys_of(names))?;
-    let inputs = map.tasks.iter().map(|task| task.parse());
-    let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
+    let inputs: Vec<_> = map.tasks.into_iter().map(|task| task.0).collect();
     let all = async {
         let mut running = unless_sealed(&space, queue.map(inputs)).await?;
         let mut results = Vec::new();
@@ -144,7 +144,7 @@ async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> An
 }
 
 async fn list(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let List { state, limit } = parse(&body)?;
+    let List { state, limit } = parse(body)?;
     let listed = server.queue(&names, None)?.list(state);
     let listed = listed.take(limit.unwrap_or(LISTED));
     let shown = listed.map_ok(|task| json::task(&server.client, &task));
@@ -153,7 +153,7 @@ async fn list(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
 }
 
 async fn results(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let Results { follow, trust } = parse(&body)?;
+    let Results { follow, trust } = parse(body)?;
     let submitters = server.keys_of(&trust.unwrap_or_default())?;
     let queue = server.queue(&names, None)?.trust(submitters);
     let results = if follow {
@@ -180,13 +180,13 @@ async fn results(State(server): Shared, Path(names): Path<Names>, body: Bytes) -
 }
 
 async fn show(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let task = server.task(path, None)?.info().await?;
     answer(json::task(&server.client, &task))
 }
 
 async fn wait(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
-    let Wait { timeout } = parse(&body)?;
+    let Wait { timeout } = parse(body)?;
     let task = server.task(path, timeout)?;
     let (
         Ended {
@@ -199,19 +199,19 @@ async fn wait(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
 }
 
 async fn remove(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let changed = server.task(path, None)?.remove().await?;
     answer(Changed { changed })
 }
 
 async fn cancel(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let changed = server.task(path, None)?.cancel().await?;
     answer(Changed { changed })
 }
 
 async fn retry(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
+    let Empty {} = parse(body)?;
     let changed = server.task(path, None)?.retry().await?;
     answer(Changed { changed })
 }
