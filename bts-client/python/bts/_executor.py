@@ -85,6 +85,8 @@ class Executor(concurrent.futures.Executor):
     def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
         """Schedule ``fn(*args, **kwargs)``, and return its future. The future can be cancelled until a worker has the call.
 
+        In an event loop, `cancel` does not wait for the cluster: for a call that was sent, it returns False, and may still succeed.
+
         Raises:
             RuntimeError: the executor is shut down.
             BrokenProcessPool: the executor stopped because of an error. Errors of the call itself are raised by the future.
@@ -127,6 +129,8 @@ class Executor(concurrent.futures.Executor):
         """Shut down at once: stop the running calls, and let all unfinished futures raise `BrokenProcessPool`."""
         self._dispatcher.abort("it was terminated")
         self._dispatcher.join()
+
+    kill_workers = terminate_workers
 
     def __exit__(self, kind: type[BaseException] | None, *exception: Any) -> None:
         # Ctrl-C does not reach the workers, which have their own sessions.

@@ -1,5 +1,6 @@
 """The futures of an executor: a full `Future` for `submit`, and a lightweight `MappedCall` for each call of a map."""
 
+import asyncio
 import concurrent.futures
 import contextlib
 import threading
@@ -29,12 +30,12 @@ class Future(concurrent.futures.Future[Any]):
         with self._lock:
             self.withdraw()
             is_sent, withdrawal, self._withdrawal = self.sent is not None, self._withdrawal, None
-        if is_sent and not (withdrawal and wait(withdrawal)):
+        if is_sent and not (withdrawal and _may_block() and wait(withdrawal)):
             return self.cancelled()
         return super().cancel()
 
     def running(self) -> bool:
-        return super().running() or (not self.done() and (sent := self.sent) is not None and wait(sent[0].has_begun(sent[1])))
+        return super().running() or (not self.done() and (sent := self.sent) is not None and _may_block() and wait(sent[0].has_begun(sent[1])))
 
     def withdraw(self) -> None:
         """Start to withdraw the call from the queue. The caller holds the lock."""
@@ -82,3 +83,12 @@ class MappedCall:
             raise error
         finally:
             del error
+
+
+def _may_block() -> bool:
+    """asyncio cancels futures in its event loop, which must not wait for the cluster."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return True
+    return False

@@ -26,7 +26,7 @@ from typing import Any
 
 import cloudpickle  # type: ignore[import-untyped, import-not-found, unused-ignore]
 
-from . import _memmaps, _modules, _native
+from . import _lazy, _memmaps, _modules, _native
 from ._child import Declined, Stopped, traceback_of
 from ._parts import Part, PartWriter, Pickled, Pieces, SharedParts, join_short, open_joined, unpack
 
@@ -199,11 +199,11 @@ def _attributes_of(kind: type) -> dict[str, object] | None:
     attributes: dict[str, object] = {}
     for name, value in vars(kind).items():
         # pickle and cloudpickle add these to a class.
-        if name in ("__slotnames__", "__annotations__", "_abc_impl"):
+        if name in ("__slotnames__", "__annotations__", "__annotations_cache__", "_abc_impl"):
             continue
         is_code = name.startswith("__") or hasattr(type(value), "__get__")
         try:
-            attributes[name] = id(value) if is_code else cloudpickle.dumps(value)
+            attributes[name] = id(value) if is_code else _lazy.dumps(value)
         except Exception:
             return None
     return attributes
@@ -337,7 +337,7 @@ def result_of(function: Callable[[], Any]) -> bytes:
     result = function()
     if _is_simple(result):
         return _VALUE + pickle.dumps(result, _SIMPLE_PROTOCOL)
-    return _VALUE + bytes(cloudpickle.dumps(result, pickle.HIGHEST_PROTOCOL))
+    return _VALUE + _lazy.dumps(result)
 
 
 def loads_outcome(outcome: bytes) -> tuple[Any, BaseException | None]:
@@ -424,7 +424,7 @@ def _create_code(create: Callable[..., CodeType], args: tuple[Any, ...], filenam
     return create(*args).replace(co_filename=filename)
 
 
-class _Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
+class _Pickler(_lazy.Pickler):
     dispatch_table = ChainMap({CodeType: _reduce_code}, cloudpickle.Pickler.dispatch_table)
 
     def reducer_override(self, value: Any) -> Any:
@@ -505,7 +505,7 @@ def _dumps_exception(error: BaseException, traceback: str) -> bytes:
     kind = type(error)
     defines = {name for name in ("__init__", "__new__", "__reduce__", "__reduce_ex__") if type(getattr(kind, name)) is FunctionType}
     try:
-        pickled = cloudpickle.dumps(_WithoutInit(error) if defines == {"__init__"} and not hasattr(kind, "__slots__") else error)
+        pickled = _lazy.dumps(_WithoutInit(error) if defines == {"__init__"} and not hasattr(kind, "__slots__") else error)
     except Exception as unpicklable:
         pickled = pickle.dumps(pickle.PicklingError(f"cannot pickle the exception {kind.__qualname__}: {unpicklable}"))
     return b"%b%b\0%b" % (_EXCEPTION, traceback.replace("\0", "\\0").encode(), pickled)
