@@ -9,6 +9,7 @@ _NATIVE = "bts._native"
 
 
 def main() -> None:
+    _undo_settings_of_python()
     if sys.argv[1:2] == ["worker"]:
         from bts._worker_command import work
 
@@ -21,4 +22,20 @@ def main() -> None:
         sys.modules[_NATIVE] = spec.loader.create_module(spec)
         spec.loader.exec_module(sys.modules[_NATIVE])
     # Python has nothing to flush or to close, and its finalization would take milliseconds.
-    os._exit(sys.modules[_NATIVE].command(sys.executable, ["bts", *sys.argv[1:]]))
+    os._exit(sys.modules[_NATIVE].command(sys.executable, os.path.abspath(__file__), ["bts", *sys.argv[1:]]))
+
+
+def _undo_settings_of_python() -> None:
+    """Keep the programs of tasks from inheriting what Python has set at its start."""
+    # The default action would kill this process at its limit on file sizes. Unlike an ignored signal, a handler is not inherited.
+    _signal.signal(_signal.SIGXFSZ, lambda *_: None)
+    # The kernel discards the exit codes of children while this signal is ignored.
+    _signal.signal(_signal.SIGCHLD, _signal.SIG_DFL)
+    if "LC_CTYPE" in os.environ and os.path.exists("/proc/self/environ"):
+        with open("/proc/self/environ", "rb") as original:
+            if b"\0LC_CTYPE=" not in b"\0" + original.read():
+                del os.environ["LC_CTYPE"]
+
+
+if __name__ == "__main__":
+    main()

@@ -43,6 +43,7 @@ use tuples::TupleCommand;
 use web::console;
 
 pub use args::help::ExternalCommand;
+pub use bts_link::os::threads::with_spare_thread;
 pub use bts_link::telemetry::diagnostics;
 pub use process::program::set_command;
 pub use process::sentinel::Sentinel;
@@ -94,11 +95,10 @@ fn run(args: Args, external: &[ExternalCommand], output: &Output) -> Result<Exit
     bts_link::check_forwards().map_err(Error::Config)?;
     // The runtime's worker thread runs tasks, even while a slow reader of stdout blocks the main
     // thread.
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(1)
-        .enable_all()
-        .build()
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let runtime = with_spare_thread(builder.worker_threads(1).enable_all())
         .map_err(|error| Failure::new(Exit::Failed, error))?;
+    runtime.block_on(async { process::signals::keep_exit_codes() });
     if let Command::Bench(options) = &args.command {
         let print = |line: &str| {
             let printed = output.lines(line.split('\n'));

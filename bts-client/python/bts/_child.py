@@ -209,6 +209,8 @@ class _Child:
     def __init__(self, connection: socket.socket, function: Function, loop: asyncio.AbstractEventLoop | None = None, outcomes: int = -1) -> None:
         self.is_stopped = False
         self._outcomes = outcomes
+        # Threads share the directory of their program.
+        self._home = _directory() if outcomes >= 0 else None
         self._may_continue = False
         self._connection, self._function, self._shared_loop = connection, function, loop
         self._own_loop: asyncio.AbstractEventLoop | None = None
@@ -260,6 +262,7 @@ class _Child:
             _output.log.set(attempt._append)
             self._may_continue = bool(inputs)
             reply = self._run(field)
+            self._leave_deleted_directory()
             attempt._end()
             _output.flush()
             if self.is_stopped:
@@ -267,6 +270,11 @@ class _Child:
             if not self._may_continue or len(reply) > _ATOMIC_BYTES or time.time() > deadline:
                 return self._connection.sendall(reply)
             os.write(self._outcomes, reply)
+
+    def _leave_deleted_directory(self) -> None:
+        if self._home and not _directory():
+            with contextlib.suppress(OSError):
+                os.chdir(self._home)
 
     def _run(self, field: Any) -> bytes:
         """Return the reply to an input."""
@@ -319,6 +327,13 @@ class _Child:
             return await awaitable
         finally:
             loop.remove_reader(self._connection)
+
+
+def _directory() -> str | None:
+    try:
+        return os.getcwd()
+    except OSError:
+        return None
 
 
 def _read_message(connection: socket.socket) -> bytes:

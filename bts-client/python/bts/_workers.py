@@ -108,6 +108,7 @@ class Supervisor:
     def __init__(self, worker: _native.Worker, children: Threads | Processes, stopper: Stopper | None = None) -> None:
         self._worker, self._children = worker, children
         self._worked = Worked(0, 0, 0)
+        self._shortage: str | None = None
         if stopper:
             stopper._add(worker)
         # At exit, multiprocessing waits for the children. This finalizer runs first, even in a process that multiprocessing started.
@@ -128,6 +129,9 @@ class Supervisor:
             try:
                 while self._handle(wait(self._worker.next())):
                     pass
+            except Error as error:
+                error.args = (self._shortage,) if self._shortage else error.args
+                raise
             finally:
                 self.end()
         return self._worked
@@ -166,9 +170,11 @@ class Supervisor:
         try:
             with _starting, socket.socket(fileno=event.open()) as connection:
                 process = self._children.start(connection, event)
-        except OSError as error:
-            # A shortage of memory or of processes may be temporary, so the worker retries.
-            _log.warning("cannot start a process: %s", error)
+            self._shortage = None
+        except (OSError, EOFError) as error:
+            # A shortage of memory or of processes may be temporary, so the worker retries. A fork server ends after one.
+            self._shortage = f"cannot start a process: {error}. Use fewer processes, or raise `ulimit -n` and `ulimit -u`"
+            _log.warning("%s", self._shortage)
         finally:
             event.fill(process)
         return True

@@ -81,11 +81,9 @@ enum Poller {
 impl Runtime {
     #[new]
     fn new() -> PyResult<Self> {
-        let tokio = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("bts-python")
-            .enable_all()
-            .build()?;
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder.worker_threads(1).thread_name("bts-python");
+        let tokio = bts_command::with_spare_thread(builder.enable_all())?;
         // In a forked process, dropping the runtime would wait for a thread that does not exist.
         let tokio = Box::leak(Box::new(tokio));
         Ok(Self {

@@ -57,10 +57,10 @@ mod _native {
 }
 
 /// Runs the command `bts`, and returns its exit code. The command starts further processes with
-/// `python -m bts`.
+/// `python SCRIPT`, because `python -m` would import modules from the working directory.
 #[pyfunction]
-fn command(py: Python<'_>, python: OsString, arguments: Vec<OsString>) -> u8 {
-    bts_command::set_command(python, &["-m", "bts"]);
+fn command(py: Python<'_>, python: OsString, script: OsString, arguments: Vec<OsString>) -> u8 {
+    bts_command::set_command(vec![python, script]);
     // `_bts_command.py` runs this command.
     let worker = bts_command::ExternalCommand {
         name: "worker",

@@ -1,5 +1,6 @@
 """`Executor` and its workers. test_suites.py has the tests of other projects."""
 
+import asyncio
 import concurrent.futures
 import contextvars
 import functools
@@ -13,6 +14,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import time
 import tracemalloc
 import weakref
@@ -639,11 +641,12 @@ def test_interrupted_program_leaves_nothing(client, name, script, tmp_path, endi
             pathlib.Path("new").write_text(str(os.getpid()))
             os.rename("new", "pid")
             time.sleep(1000)
-        executor = bts.Executor(1, queue="q", space=sys.argv[1])
-        if sys.argv[2] == "with":
-            with executor:
-                list(executor.map(block, range(9)))
-        list(executor.map(block, range(9)))
+        if __name__ == "__main__":
+            executor = bts.Executor(1, queue="q", space=sys.argv[1])
+            if sys.argv[2] == "with":
+                with executor:
+                    list(executor.map(block, range(9)))
+            list(executor.map(block, range(9)))
     """, name, ending)
     space = client.space(name)
     pid = eventually(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text())
@@ -690,3 +693,47 @@ def test_nested_joblib_calls_run_as_under_loky(script):
     """)
     expected = [["ThreadingBackend", "SequentialBackend", "SequentialBackend"], False, True]
     assert process.communicate()[0] == f"{expected}\n" * 2
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="it needs lazy imports")
+def test_lazy_annotations_and_imports_are_sent(script):
+    process = script("""
+        import bts, dataclasses, typing
+        lazy import fractions
+        if typing.TYPE_CHECKING:
+            from decimal import Decimal
+        @dataclasses.dataclass
+        class Node:
+            value: Decimal
+            next: Node | None = None
+        def link(n: Decimal) -> Node:
+            return Node(fractions.Fraction(n, 4), link(n - 1) if n else None)
+        if __name__ == "__main__":
+            with bts.Executor(1) as executor:
+                print(executor.submit(link, 1).result(), list(executor.map(link, [0])) == [link(0)])
+    """)
+    assert process.communicate()[0] == "Node(value=Fraction(1, 4), next=Node(value=Fraction(0, 1), next=None)) True\n"
+
+
+def test_event_loop_never_waits_for_the_cluster(config, name, monkeypatch):
+    async def cancel(future):
+        with monkeypatch.context() as patch:
+            patch.setattr(bts._futures, "wait", None)
+            assert not future.running()
+            future.cancel()
+
+    with bts.Executor(queue="q", space=name, workers=["worker-1"]) as executor:
+        future = executor.submit(abs, 1)
+        eventually(lambda: future.sent)
+        asyncio.run(cancel(future))
+        eventually(future.cancelled)
+
+
+def test_call_that_deletes_its_directory_spares_the_next_call(config):
+    def stray():
+        with tempfile.TemporaryDirectory() as directory:
+            os.chdir(directory)
+
+    with bts.Executor(1) as executor:
+        executor.submit(stray).result()
+        assert executor.submit(os.getcwd).result() == os.getcwd()

@@ -2,6 +2,7 @@
 
 import ast
 import inspect
+import os
 import pydoc
 import re
 import runpy
@@ -71,3 +72,15 @@ def test_notebook(config):
     ]
     notebook = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(it) for it in cells])
     nbclient.NotebookClient(notebook, kernel_name="python3").execute()
+
+
+def test_programs_inherit_nothing_from_python(config, name, tmp_path):
+    (tmp_path / "bts.py").write_text("open('imported', 'w')")
+    # The C library reserves the signals from 32 on.
+    probe = "echo ${LC_CTYPE-unset}; grep SigIgn /proc/self/status | tail -c 8"
+    options = {"env": {"PATH": os.environ["PATH"], "BTS_CONFIG": config}, "cwd": tmp_path, "text": True, "stdout": subprocess.PIPE}
+    command = [Path(sys.executable).with_name("bts"), "--space", name, "lock", "run", "a", "--", "sh", "-c"]
+    assert subprocess.run([*command, probe], **options).stdout == subprocess.run(["sh", "-c", probe], **options).stdout
+    # The watchdog starts a further `bts`, which kills the program and thus closes the pipe.
+    subprocess.run([*command, "kill -9 $PPID; exec sleep 600"], **options)
+    assert not (tmp_path / "imported").exists()

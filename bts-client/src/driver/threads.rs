@@ -9,6 +9,7 @@ use std::io;
 use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::thread::{self, available_parallelism};
 
+use bts_link::os::threads::with_spare_thread;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
@@ -63,7 +64,7 @@ impl Thread {
     fn start() -> io::Result<Self> {
         let (ending, ended) = oneshot::channel();
         let (report, started) = mpsc::sync_channel(1);
-        let work = move || match Builder::new_current_thread().enable_all().build() {
+        let work = move || match with_spare_thread(Builder::new_current_thread().enable_all()) {
             Ok(runtime) => {
                 // Sending fails only if the caller no longer waits. The thread then ends as well.
                 let _ = report.send(Ok(runtime.handle().clone()));

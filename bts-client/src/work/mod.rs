@@ -9,6 +9,7 @@ pub(crate) mod thread;
 
 use std::time::Duration;
 
+use crate::runtime::clock::uptime;
 pub use outcome::Outcome;
 #[cfg(feature = "tasks")]
 pub use outcome::TaskOutput;
@@ -20,6 +21,8 @@ pub(crate) const GRACE: Duration = Duration::from_secs(25);
 pub(crate) const CLEAN_UP: Duration = Duration::from_secs(5);
 /// How long a stopped worker waits for the replicas. The claims that it cannot release expire.
 pub(crate) const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// A timer that is this late shows that the process was suspended.
+const SUSPENDED_FROM: Duration = Duration::from_secs(1);
 const BACKOFF_MS: u64 = 3_000;
 const BACKOFF_MAX_MS: u64 = 3_600_000;
 
@@ -33,6 +36,20 @@ pub struct Worked {
     pub failed: u64,
     /// Tasks or tuples that were cancelled, or given to another worker.
     pub lost: u64,
+}
+
+/// Sleeps for at most `pause`, and returns for how long the process was suspended meanwhile, as by Slurm
+/// or Ctrl-Z. Such time does not count against the time `limit`.
+pub(crate) async fn sleep_within_limit(pause: Duration, limit: Duration) -> Duration {
+    let step = pause.min((limit / 16).max(Duration::from_millis(100)));
+    let began = uptime();
+    tokio::time::sleep(step).await;
+    let late = uptime().saturating_sub(began.saturating_add(step));
+    if late > SUSPENDED_FROM {
+        late
+    } else {
+        Duration::ZERO
+    }
 }
 
 /// Returns the number of processors that this process may use. Under Slurm, the number is at most

@@ -6,11 +6,9 @@ use std::sync::OnceLock;
 
 static COMMAND: OnceLock<Vec<OsString>> = OnceLock::new();
 
-/// Sets the command line that starts `bts`, such as `python -m bts`. Only the first call has an
-/// effect.
-pub fn set_command(program: OsString, arguments: &[&str]) {
-    let arguments = arguments.iter().map(OsString::from);
-    COMMAND.get_or_init(|| [program].into_iter().chain(arguments).collect());
+/// Sets the words that start `bts`, such as `python SCRIPT`. Only the first call has an effect.
+pub fn set_command(words: Vec<OsString>) {
+    COMMAND.get_or_init(|| words);
 }
 
 /// Returns a command that starts `bts` with these arguments.

@@ -38,9 +38,8 @@ impl Signals {
         #[cfg(unix)]
         {
             use rustix::process::Signal as Number;
-            let ignored = ignored_signals().unwrap_or(u64::MAX);
             for number in [Number::HUP, Number::USR1, Number::USR2, Number::XCPU] {
-                if ignored & (1 << (number.as_raw() - 1)) == 0 {
+                if !is_ignored(number) {
                     let kind = SignalKind::from_raw(number.as_raw());
                     signals.handlers.extend(signal(kind).ok());
                 }
@@ -88,6 +87,19 @@ impl Signals {
         }
         let _ = tokio::signal::ctrl_c().await;
     }
+}
+
+/// Handles SIGCHLD, because the kernel discards the exit codes of children if the parent of `bts` has
+/// ignored this signal. Call this within a runtime.
+pub(crate) fn keep_exit_codes() {
+    #[cfg(unix)]
+    drop(signal(SignalKind::child()));
+}
+
+/// Returns true if this process ignores the signal, or cannot tell.
+#[cfg(unix)]
+pub(super) fn is_ignored(signal: rustix::process::Signal) -> bool {
+    ignored_signals().is_none_or(|ignored| ignored & (1 << (signal.as_raw() - 1)) != 0)
 }
 
 /// Returns the mask of the signals that this process ignores. Only Linux exposes the mask without

@@ -25,6 +25,40 @@ fn programs_keep_their_huge_pages() {
 }
 
 #[test]
+fn exit_codes_arrive_although_sigchld_is_ignored() {
+    let site = Site::start();
+    let script = r#"code env --ignore-signal=CHLD bts lock run a -- sh -c 'exit 7'
+        echo a | env --ignore-signal=CHLD bts tasks map q -- cat"#;
+    step(&site, script, "code 7\na\n");
+}
+
+#[test]
+fn suspended_worker_suspends_its_program_and_its_time_limit() {
+    let site = Site::start();
+    let script = r#"echo a | push q --time-limit 10 --attempts 1
+        start work q --until-empty --claim-ttl 600 -- sh -c 'echo $$ > pid; until [ -e go ]; do sleep 0.1; done; sleep 1; echo done'
+        eventually 'test -s pid'; kill -TSTP $w; eventually 'grep "^State:.T" /proc/$(cat pid)/status'
+        sleep 11; touch go; kill -CONT $w; bts tasks wait q $(cat ids)"#;
+    step(&site, script, "done\n");
+}
+
+#[test]
+fn outputs_are_replaced_without_file_locks() {
+    let site = Site::start();
+    let script = r#"echo 'int flock() { return -1; }' | cc -shared -x c -o no-locks.so -
+        for n in 1 2; do echo a | LD_PRELOAD=$PWD/no-locks.so bts tasks map q --return out -- sh -c "echo $n > out"; done; cat out"#;
+    step(&site, script, "2\n");
+}
+
+#[test]
+fn worker_obeys_its_limit_on_memory() {
+    let site = Site::start();
+    let script = r#"prlimit --rss=1073741824 bts tasks work q -- cat 2> log & echo a | push q --memory 2G
+        eventually 'bts tasks ls q 2>&1 | grep "large enough"'"#;
+    step(&site, script, "");
+}
+
+#[test]
 fn waiting_commands_name_the_holder() {
     let site = Site::start();
     let script = r#"bob key set db old; bts key hold db new -- true 2> log & bts lock run a -- sh -c 'touch held; sleep 600' &

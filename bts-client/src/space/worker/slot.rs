@@ -9,7 +9,7 @@ use std::time::Duration;
 use bts_core::ids::PublicKey;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::expansion::{Expanded, Expansion};
@@ -197,7 +197,9 @@ impl Steps {
             if took >= limit {
                 return limit;
             }
-            sleep(limit - took).await;
+            let suspended = crate::work::sleep_within_limit(limit - took, limit).await;
+            let began = &mut lock(&self.expansion).step_began;
+            *began = uptime().min(*began + suspended);
         }
     }
 }

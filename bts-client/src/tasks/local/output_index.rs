@@ -90,7 +90,9 @@ impl Shard {
         if is_new {
             durable::sync(directory)?;
         }
-        file.lock()?;
+        // Some network file systems have no locks. A race there can lose an entry, so that BTS refuses
+        // to overwrite this output.
+        let _ = file.lock();
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes)?;
         let lines = bytes.split(|byte| *byte == b'\n');

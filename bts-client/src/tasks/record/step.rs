@@ -48,6 +48,8 @@ pub(crate) enum Event {
     Decline(String, u32),
     /// Requeues the task as if the worker had not claimed it.
     Release,
+    /// Requeues the task after a failure that uses no attempt.
+    Forgive,
     /// Requeues the task as if the claim had expired.
     Lose,
     /// This many dependencies may be unfinished, and the last of them has this latch.
@@ -148,6 +150,10 @@ pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
             next.decline(reason, *streak, now)
         }
         (Running(_) | Expired(_), Event::Release) => next.put_back(Waiting),
+        (Running(_) | Expired(_), Event::Forgive) => {
+            next.history.forgiven = next.history.forgiven.saturating_add(1);
+            next.put_back(Waiting)
+        }
         (Running(_) | Expired(_), Event::Lose) => {
             next.history.lost = next.history.lost.saturating_add(1);
             next.put_back(Waiting)

@@ -214,6 +214,9 @@ pub(crate) struct History {
     /// The number of lost claims, excluding a claim that is currently [expired](Status::Expired).
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) lost: u32,
+    /// The number of failures that used no attempt, because their workers were stopping.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) forgiven: u32,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) declines: u32,
     /// The hashes of the names of the workers that declined the task, or the salt of a private

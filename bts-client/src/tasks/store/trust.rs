@@ -310,6 +310,7 @@ fn hash_of_outcome(finished: &Task) -> [u8; 32] {
         notice: Notice::Unneeded,
         signature: String::new(),
         is_passed_on: false,
+        forgiven: 0,
         accepts_packs: false,
         ..finished.history.clone()
     };

@@ -113,6 +113,8 @@ pub(super) enum Disposition {
     /// Records the outcomes of the first inputs. If there are none, requeues the task.
     Outcomes(Vec<batch::Item>),
     Decline(String),
+    /// Requeues the task, because it failed while its worker was stopping.
+    Forgive,
     /// Ends as if the claim had expired.
     Lose,
 }
@@ -385,9 +387,13 @@ impl Execution {
     }
 
     /// Fails the running input and stops the execution if the input has reached this time limit.
-    /// Otherwise returns the time until the next check.
-    pub(super) fn enforce(&self, limit: Duration) -> Option<Duration> {
+    /// Otherwise returns the time until the next check. The process was `suspended` for this long since
+    /// the previous check.
+    pub(super) fn enforce(&self, limit: Duration, suspended: Duration) -> Option<Duration> {
         let mut progress = lock(&self.progress);
+        if let Some(since) = &mut progress.running_since {
+            *since = Instant::now().min(*since + suspended);
+        }
         let running = progress.running_since.filter(|_| !self.is_stopped());
         let Some(since) = running else {
             return Some(limit.max(Duration::from_millis(1)));

@@ -413,3 +413,27 @@ async fn worker_obeys_settings_that_follow_a_claim() -> Tested {
     assert_eq!(tokio::time::timeout(PATIENCE, running).await??.finished, 1);
     Ok(())
 }
+
+#[tokio::test]
+async fn task_that_stops_each_worker_fails_in_the_end() -> Tested {
+    let (_client, space) = open(&CLUSTER, "alice", "stops-each-worker").await;
+    let queue = space.tasks::<u64, u64>("q").attempts(1);
+    let task = queue.push(1).await?;
+    let mut workers = 0;
+    while !task.info().await?.state.is_finished() {
+        workers += 1;
+        assert!(workers <= 11, "the task is forgiven for ever");
+        let worker = queue.worker();
+        let stopper = worker.stopper();
+        let fail = move |_, _| {
+            stopper.stop();
+            async {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                Outcome::<u64>::Failed("killed".into())
+            }
+        };
+        worker.run(fail).await?;
+    }
+    assert!(workers > 1, "the task is never forgiven");
+    Ok(())
+}

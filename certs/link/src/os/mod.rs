@@ -5,4 +5,5 @@ pub mod durable;
 pub mod huge_pages;
 pub mod memory;
 pub mod private;
+pub mod threads;
 pub mod xdg;

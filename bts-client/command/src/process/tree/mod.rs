@@ -3,6 +3,8 @@
 //! shell script.
 
 #[cfg(unix)]
+mod job_control;
+#[cfg(unix)]
 pub(crate) mod watchdog;
 
 #[cfg(not(unix))]
@@ -44,6 +46,7 @@ mod unix {
     use tokio::signal::unix::signal;
 
     use super::Placement;
+    use super::job_control::Member;
     use super::watchdog::{Registration, children, living_in, terminate_groups};
 
     /// How long descendants may clean up after a signal has ended the program.
@@ -64,6 +67,7 @@ mod unix {
         has_strays: bool,
         placement: Placement,
         watch: Registration,
+        _job: Option<Member>,
     }
 
     impl Drop for ProcessTree {
@@ -109,6 +113,7 @@ mod unix {
                 has_strays: false,
                 placement,
                 watch,
+                _job: (placement == Placement::Isolated).then(|| Member::new(root)),
             })
         }
 

@@ -10,9 +10,10 @@
 //! reached the watchdog yet.
 
 use std::collections::HashSet;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fs;
 use std::io::{self, Write};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{ChildStdin, Command, ExitCode, Stdio};
@@ -23,29 +24,32 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 /// The hidden subcommand that runs [`main`].
 pub(crate) const SUBCOMMAND: &str = "kill-programs";
 const MARK_PREFIX: &str = "BTS_PROGRAM_";
-/// The last line is the fallback if `bts` can no longer be started.
+/// Each item has a variable, because removing it from one long string takes quadratic time. The last
+/// line is the fallback if `bts` can no longer be started.
 const SCRIPT: &str = r#"trap '' HUP INT QUIT TERM
-    all=
     while read -r change item; do
         case $change in
-        +) all="$all $item " ;;
-        -) all="${all%%" $item "*}${all#*" $item "}" ;;
+        +) eval "bts_watches_$item=" ;;
+        -) unset "bts_watches_$item" ;;
         esac
     done
-    [ -z "$all" ] || "$PROGRAM" $ARGUMENTS $all ||
+    all=$(set | while IFS== read -r name _; do
+        case $name in (bts_watches_*) echo "${name#bts_watches_}" ;; esac
+    done)
+    [ -z "$all" ] || eval "$COMMAND \$all" ||
         for item in $all; do (kill -s KILL -- "-$item" || kill -s KILL "$item"); done"#;
 
 /// The input of the watchdog. `None` on a system without a shell, which must still be able to run
 /// programs.
 static WATCHDOG: LazyLock<Option<ChildStdin>> = LazyLock::new(|| {
     let bts = crate::process::program::command(&[SUBCOMMAND]);
-    let arguments = bts.get_args().collect::<Vec<_>>().join(" ".as_ref());
+    let words = [bts.get_program()].into_iter().chain(bts.get_args());
+    let words = shlex::bytes::try_join(words.map(OsStr::as_bytes)).ok()?;
     let mut shell = Command::new("/bin/sh");
     shell.args(["-c", SCRIPT]).process_group(0);
-    // Environment variables are used because `pkill -f bts` would match these words in a command
+    // An environment variable is used because `pkill -f bts` would match these words in a command
     // line.
-    shell.env("PROGRAM", bts.get_program());
-    shell.env("ARGUMENTS", arguments);
+    shell.env("COMMAND", OsStr::from_bytes(&words));
     shell.stdin(Stdio::piped()).stdout(Stdio::null());
     shell.stderr(Stdio::null()).spawn().ok()?.stdin
 });

@@ -42,6 +42,9 @@ use take::{Take, Taken, take};
 
 /// How long the log stays open for a task that cleans up after its time limit.
 const LAST_OUTPUT_TIME: Duration = Duration::from_secs(2);
+/// After this many failures at stopping workers, each further one uses an attempt, because the task may
+/// be why its workers stop.
+const FORGIVEN_MAX: u32 = 10;
 
 struct ClaimDriver {
     id: ClaimId,
@@ -322,6 +325,7 @@ impl ClaimDriver {
                     .await
             }
             Some(Disposition::Decline(reason)) => held.decline(reason).await,
+            Some(Disposition::Forgive) => held.apply(&Event::Forgive).await,
             Some(Disposition::Lose) => held.apply(&Event::Lose).await,
         }
     }
@@ -389,13 +393,12 @@ impl ClaimDriver {
         if let (Ran::Failure | Ran::SmallSuccess, Disposition::Outcomes(outcomes)) =
             (ran, &mut ending)
             && let Instruction::Forgive = self.instructions.next().await
+            && held.claimed.task.history.forgiven < FORGIVEN_MAX
         {
-            outcomes.truncate(
-                outcomes
-                    .iter()
-                    .take_while(|outcome| outcome.is_ok())
-                    .count(),
-            );
+            match outcomes.iter().take_while(|it| it.is_ok()).count() {
+                0 => ending = Disposition::Forgive,
+                successes => outcomes.truncate(successes),
+            }
         }
         Ok(Some(ending))
     }
@@ -410,7 +413,7 @@ fn ran(held: &Held, ending: &Disposition) -> Ran {
         {
             Ran::SmallSuccess
         }
-        Disposition::Outcomes(_) | Disposition::Lose => Ran::Other,
+        Disposition::Outcomes(_) | Disposition::Forgive | Disposition::Lose => Ran::Other,
         Disposition::Decline(_) => Ran::Declined,
     }
 }
@@ -442,8 +445,9 @@ async fn enforce_time_limit(held: &Held) {
     let Some(limit) = time_limit(held) else {
         return pending().await;
     };
-    while let Some(pause) = held.execution.enforce(limit) {
-        sleep(pause).await;
+    let mut suspended = Duration::ZERO;
+    while let Some(pause) = held.execution.enforce(limit, suspended) {
+        suspended = crate::work::sleep_within_limit(pause, limit).await;
     }
 }
 
