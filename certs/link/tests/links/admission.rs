@@ -227,9 +227,13 @@ async fn admission_many_concurrent_clients_all_connect() {
     let mut dials = tokio::task::JoinSet::new();
     for _ in 0..150 {
         dials.spawn(async move {
-            // On a busy machine, some of these handshakes may exceed their time limit.
+            // On a busy machine, some of these handshakes may exceed the time limit of either side.
             while let Err(error) = dial(address).await {
-                assert!(error.to_string().contains("no answer"), "{error}");
+                let text = error.to_string();
+                assert!(
+                    text.contains("no answer") || text.ends_with("in time"),
+                    "{text}"
+                );
             }
         });
     }
