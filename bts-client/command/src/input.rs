@@ -5,12 +5,10 @@ use std::io::{self, BufRead, BufReader, Read, stdin};
 use std::path::Path;
 
 use bts_client::SIZE_LIMIT;
-use bts_link::text;
+use bts_link::os::memory;
+use bts_link::text::{self, READ_BYTES};
 
 use crate::exit::Failure;
-
-/// The pipe capacity on Linux, so that one read drains a pipe.
-const READ_BYTES: usize = 64 << 10;
 
 /// Splits an input into the lines of a text, or at NUL bytes.
 pub(crate) struct Lines<R> {
@@ -37,7 +35,7 @@ pub(crate) fn read(file: &Path) -> Result<Vec<u8>, Failure> {
 
 /// Reads a file like [`read`], and decodes its text.
 pub(crate) fn read_text(file: &Path) -> Result<String, Failure> {
-    let text = text::decode(&read(file)?).map(String::from);
+    let text = open(file).and_then(|input| text::read_text(input, SIZE_LIMIT));
     text.map_err(|error| Failure::cannot("read", file, error))
 }
 
@@ -60,10 +58,19 @@ impl<R: Read> Lines<R> {
     /// Returns the next line, which is empty if it is blank. Returns `None` at the end.
     pub(crate) fn next_line(&mut self) -> io::Result<Option<Vec<u8>>> {
         let limit = self.size_limit;
-        let bounded = (&mut self.input).take(limit.saturating_add(1));
-        let Some(mut line) = bounded.split(self.separator).next().transpose()? else {
+        let mut line = Vec::new();
+        loop {
+            let mut part = (&mut self.input).take(READ_BYTES as u64);
+            let is_short = part.read_until(self.separator, &mut line)? < READ_BYTES;
+            if is_short || line.ends_with(&[self.separator]) || line.len() as u64 > limit {
+                break;
+            }
+            memory::reserve(&mut line, READ_BYTES)?;
+        }
+        if line.is_empty() {
             return Ok(None);
-        };
+        }
+        line.pop_if(|last| *last == self.separator);
         self.number += 1;
         if line.len() as u64 > limit {
             let why = format!(

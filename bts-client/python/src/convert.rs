@@ -6,6 +6,7 @@ use std::time::Duration;
 use bts_client::template::Pattern;
 use bts_client::tuple::{FieldType, Int};
 use bts_client::{Field, Lease, Template, Tuple};
+use bts_link::os::memory::check_room;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyOverflowError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -40,7 +41,6 @@ pub(crate) fn fields(tuple: Tuple) -> Vec<Value> {
     tuple.0.into_iter().map(Value).collect()
 }
 
-/// Returns how many items a call has removed, and how many it has left.
 pub(crate) fn template(conditions: Vec<Condition>) -> Template {
     conditions
         .into_iter()
@@ -56,8 +56,11 @@ impl FromPyObject<'_, '_> for Value {
         Ok(Self(if let Ok(flag) = object.cast_exact::<PyBool>() {
             Field::Bool(flag.is_true())
         } else if let Ok(text) = object.cast_exact::<PyString>() {
-            Field::Text(text.to_cow()?.into())
+            let text = text.to_cow()?;
+            check_room(text.len(), 1)?;
+            Field::Text(text.into())
         } else if let Ok(bytes) = object.cast_exact::<PyBytes>() {
+            check_room(bytes.as_bytes().len(), 1)?;
             Field::Bytes(bytes.as_bytes().into())
         } else if let Ok(number) = object.cast_exact::<PyFloat>() {
             number.value().into()

@@ -21,6 +21,7 @@ use crate::entries::{Entries, Rights};
 use crate::error::Error;
 use crate::runtime::calls::{self, CallState};
 use crate::template::Authored;
+use crate::tuple::ToTupleError;
 use crate::value::{from_field, to_field};
 
 #[derive(Clone, Debug)]
@@ -156,7 +157,11 @@ impl KeyGroup {
     }
 
     pub(super) fn encode(&self, value: &impl Serialize) -> Result<Field, Error> {
-        to_field(value, false).map_err(|reason| self.bad_value(reason))
+        let field = to_field(value, false).map_err(|reason| self.bad_value(reason))?;
+        // A value that no tuple can hold is refused before each attempt copies it.
+        let mut alone = Tuple(vec![field]);
+        alone.check().map_err(ToTupleError::from)?;
+        Ok(alone.0.remove(0))
     }
 
     pub(super) fn decode<T: DeserializeOwned>(&self, value: &Field) -> Result<T, Error> {

@@ -21,6 +21,7 @@ use bts_core::content::NewTuple;
 use bts_core::file::{Anchor, Root};
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use bts_core::template::{Origin, Pattern, Template};
+use bts_link::os::memory::check_room;
 use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, SetOnce};
@@ -85,6 +86,8 @@ pub(crate) struct Attached {
 pub(crate) enum Defect {
     #[error("the value has {size} bytes, but the size limit of this reader is {limit}")]
     TooLarge { size: u64, limit: u64 },
+    #[error("{0}")]
+    NoMemory(String),
     #[error("the file of a large value is missing")]
     Missing,
     #[error("{0}")]
@@ -311,6 +314,9 @@ pub(crate) async fn download(
     if size > limit {
         return Err(Defect::TooLarge { size, limit }.into());
     }
+    // The caller converts the values to its own types.
+    let room = check_room(usize::try_from(size).unwrap_or(usize::MAX), 2);
+    room.map_err(|error| Defect::NoMemory(error.to_string()))?;
     for field in fields.iter_mut().filter(|field| is_reference(field)) {
         let reference = Reference::expect(field)?;
         let value = read_whole(entries, reference).await?;
@@ -329,14 +335,15 @@ pub(crate) async fn download(
     Ok(())
 }
 
-/// Downloads a value. The buffer grows block by block, because the size in the reference is
-/// untrusted.
+/// Downloads a value whose size the caller has checked.
 pub(crate) async fn read_whole(
     entries: &Entries,
     reference: Reference,
 ) -> Result<Vec<u8>, DownloadError> {
     let mut reader = Reader::start(entries, reference)?;
     let mut value = Vec::new();
+    // The size is untrusted, but reserving touches no page.
+    let _ = value.try_reserve_exact(reference.root.length as usize);
     while let Some(bytes) = reader.next().await? {
         value.extend(bytes);
     }

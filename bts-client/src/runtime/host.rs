@@ -169,24 +169,9 @@ pub(crate) fn name() -> String {
 /// Returns the bytes of memory of the host or its container, if they are known.
 pub(crate) fn memory() -> Option<u64> {
     match simulated() {
-        None => bts_link::os::memory::host_memory()
-            .into_iter()
-            .chain(memory_rlimit())
-            .min(),
+        None => bts_link::os::memory::process_limit(),
         Some(_) => None,
     }
-}
-
-/// Some batch systems state the memory of a job only as a resource limit.
-fn memory_rlimit() -> Option<u64> {
-    #[cfg(target_os = "linux")]
-    {
-        use rustix::process::{Resource, getrlimit};
-        let limits = [Resource::Rss, Resource::As].map(getrlimit);
-        limits.into_iter().filter_map(|limit| limit.current).min()
-    }
-    #[cfg(not(target_os = "linux"))]
-    None
 }
 
 pub(crate) fn process_id() -> u32 {

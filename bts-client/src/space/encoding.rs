@@ -400,7 +400,11 @@ impl<M: Mode> Space<M> {
             resolved = Box::pin(self.resolve(&mut tuple, &[signer], self.streamed)).await;
         }
         if let Err(unusable) = resolved {
-            let defect = unusable.into_defect()?;
+            let defect = match unusable.into_defect()? {
+                // The tuple is not skipped, because memory may be free again soon.
+                Defect::NoMemory(reason) => return Err(Error::Unreadable { signer, reason }),
+                defect => defect,
+            };
             // Another tuple may have the same fields.
             let is_removed = defect == Defect::Missing
                 && self

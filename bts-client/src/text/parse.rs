@@ -82,7 +82,14 @@ impl<'a> Scanner<'a> {
     /// Parses the rest of a string, after its first quote.
     fn string(&mut self) -> Result<String, ParseError> {
         let start = self.at;
-        let mut string = String::new();
+        // A growing string would copy itself.
+        let mut is_escaped = false;
+        let is_inside = |byte: &u8| {
+            let is_end = *byte == b'"' && !is_escaped;
+            is_escaped = *byte == b'\\' && !is_escaped;
+            !is_end
+        };
+        let mut string = String::with_capacity(self.rest().bytes().take_while(is_inside).count());
         loop {
             match self.next() {
                 Some('"') => return Ok(string),

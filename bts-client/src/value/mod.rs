@@ -17,6 +17,8 @@ mod tests;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use bts_core::codec::encoded_len;
+use bts_link::os::memory::check_room;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
@@ -33,6 +35,7 @@ pub(crate) fn to_field<T: Serialize + ?Sized>(
     is_checked: bool,
 ) -> Result<Field, String> {
     if is_untyped::<T>() {
+        check_room(encoded_len(&value), 1).map_err(|error| error.to_string())?;
         let Tuple(mut fields) = to_tuple(&(value,)).map_err(|error| error.to_string())?;
         return Ok(Value::plain(fields.remove(0)).store());
     }

@@ -218,7 +218,7 @@ fn value_of_a_task_stores_bytes_at_their_own_size() {
     };
     for is_checked in [false, true] {
         let stored = to_field(&work, is_checked).expect("it is JSON");
-        assert!(bts_core::codec::encoded_len(&stored) < 10_100);
+        assert!(encoded_len(&stored) < 10_100);
         assert_eq!(from_field(&stored).as_ref(), Ok(&work));
     }
 }

@@ -2,6 +2,11 @@
 
 use std::io::{self, ErrorKind, Read};
 
+use crate::os::memory;
+
+/// The pipe capacity on Linux, so that one read drains a pipe.
+pub const READ_BYTES: usize = 64 << 10;
+
 /// Why bytes are not text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} {problem}")]
@@ -12,19 +17,26 @@ pub struct TextError {
 
 /// Reads all bytes, but fails as soon as there are more than `limit`. A pipe has no length to check first.
 pub fn read_at_most(input: impl Read, limit: u64) -> io::Result<Vec<u8>> {
+    let mut input = input.take(limit.saturating_add(1));
     let mut bytes = Vec::new();
-    input
-        .take(limit.saturating_add(1))
-        .read_to_end(&mut bytes)?;
-    let why = || {
-        io::Error::new(
-            ErrorKind::FileTooLarge,
-            format!("it exceeds the limit of {limit} bytes"),
-        )
-    };
-    (bytes.len() as u64 <= limit)
-        .ok_or_else(why)
-        .map(|()| bytes)
+    while (&mut input)
+        .take(READ_BYTES as u64)
+        .read_to_end(&mut bytes)?
+        == READ_BYTES
+    {
+        memory::reserve(&mut bytes, READ_BYTES)?;
+    }
+    if bytes.len() as u64 > limit {
+        let why = format!("it exceeds the limit of {limit} bytes");
+        return Err(io::Error::new(ErrorKind::FileTooLarge, why));
+    }
+    Ok(bytes)
+}
+
+/// Works like [`read_at_most`], and [decodes](decode) the bytes.
+pub fn read_text(input: impl Read, limit: u64) -> io::Result<String> {
+    let text = decode(&read_at_most(input, limit)?).map(String::from);
+    text.map_err(|error| io::Error::new(ErrorKind::InvalidData, error))
 }
 
 /// Returns the text of a file in UTF-8, without a byte-order mark.

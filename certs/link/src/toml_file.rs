@@ -42,14 +42,12 @@ pub enum FileError {
 
 impl TomlFile {
     pub fn read(path: &Path) -> Result<Self, FileError> {
-        let failed = |reason: String| FileError::Read {
+        let text =
+            fs::File::open(path).and_then(|file| crate::text::read_text(file, FILE_BYTES_MAX));
+        let text = text.map_err(|error| FileError::Read {
             file: path.display().to_string(),
-            reason,
-        };
-        let bytes =
-            fs::File::open(path).and_then(|file| crate::text::read_at_most(file, FILE_BYTES_MAX));
-        let bytes = bytes.map_err(|error| failed(error.to_string()))?;
-        let text = crate::text::decode(&bytes).map_err(|error| failed(error.to_string()))?;
+            reason: error.to_string(),
+        })?;
         Ok(Self::given(path, text))
     }
 

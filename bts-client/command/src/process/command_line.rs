@@ -70,15 +70,16 @@ impl CommandLine {
         input: &Field,
         is_line: impl FnOnce() -> Result<bool, E>,
     ) -> Result<Vec<u8>, E> {
-        let mut bytes = match input {
-            Field::Text(text) => text.as_str().into(),
-            Field::Bytes(bytes) => bytes.clone(),
-            other => value::json(other).into_bytes(),
+        let end = if self.reads_input() && is_line()? {
+            "\n"
+        } else {
+            ""
         };
-        if self.reads_input() && is_line()? {
-            bytes.push(b'\n');
-        }
-        Ok(bytes)
+        Ok(match input {
+            Field::Text(text) => [text, end].concat().into_bytes(),
+            Field::Bytes(bytes) => [bytes, end.as_bytes()].concat(),
+            other => (value::json(other) + end).into_bytes(),
+        })
     }
 
     /// Adds the arguments for an input to a command, and chooses its stdin.

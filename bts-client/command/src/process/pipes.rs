@@ -15,7 +15,7 @@ use crate::output::for_terminal;
 use crate::output::pipe::{self, Readable};
 
 /// Size of one read from a pipe. Longer stderr lines are forwarded in parts.
-pub(super) const CHUNK_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 /// How long the children of a program that has exited may continue to write.
 const DRAIN_TIME: Duration = Duration::from_secs(3);
 /// The error if a child outlives the program. The child may not have finished writing stdout or a

@@ -7,9 +7,10 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bts_client::Outcome;
+use bts_link::os::memory;
 use tokio::process::{ChildStderr, ChildStdout, Command};
 
-use super::pipes::{CHUNK_BYTES, OUTLIVED, Pipes, Reader, take_lines, with_line_feeds, write};
+use super::pipes::{OUTLIVED, Pipes, Reader, take_lines, with_line_feeds, write};
 use super::sentinel::Sentinel;
 use super::tree::{Placement, ProcessTree, shell_code};
 use crate::output::{for_terminal, printer};
@@ -138,22 +139,16 @@ async fn read_output(
     size_limit: u64,
     observer: &impl Observer,
 ) -> io::Result<Vec<u8>> {
-    // One growing buffer would need more than twice the limit for an endless output.
-    let (mut parts, mut part) = (Vec::new(), Vec::new());
-    let mut bytes = 0;
-    let mut known = 0;
+    let mut output = Vec::new();
+    let mut part = Vec::new();
     while pipe.read(&mut part).await? {
-        observer.on_stdout(&part[known..]);
-        check_size(bytes + part.len() as u64, size_limit).map_err(io::Error::other)?;
-        if part.len() >= CHUNK_BYTES {
-            bytes += part.len() as u64;
-            parts.push(part.clone());
-            part.clear();
-        }
-        known = part.len();
+        observer.on_stdout(&part);
+        let bytes = (output.len() + part.len()) as u64;
+        check_size(bytes, size_limit).map_err(io::Error::other)?;
+        memory::reserve(&mut output, part.len())?;
+        output.append(&mut part);
     }
-    parts.push(part);
-    Ok(parts.concat())
+    Ok(output)
 }
 
 /// Copies whole lines to the worker's standard error, so that the lines of two programs do not mix.

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bts_client::Field;
+use bts_link::os::memory::check_room;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc};
@@ -30,10 +31,11 @@ pub(super) struct InputProgress {
 /// [`InputProgress::check`].
 ///
 /// Lines that arrive together are yielded together, so that a caller can validate all of them
-/// before it pushes the first.
+/// before it pushes the first. A line is refused unless memory is free for `copies` of it.
 pub(super) fn read(
     null: bool,
     size_limit: u64,
+    copies: usize,
     output: &Output,
 ) -> (BoxStream<'static, Field>, Arc<InputProgress>) {
     if stdin().is_terminal() {
@@ -53,6 +55,9 @@ pub(super) fn read(
                 ended => break ended.map(drop),
             };
             let bytes: usize = lines.iter().map(|line| line.len() + LINE_BYTES).sum();
+            if let Err(error) = check_room(bytes, copies) {
+                break Err(error);
+            }
             let permit = Arc::clone(&room).acquire_many_owned(bytes.min(AHEAD_BYTES) as u32);
             let permit = runtime.block_on(permit);
             let count = lines.len() as u64;

@@ -37,6 +37,10 @@ const UPDATE_EVERY: Duration = Duration::from_millis(200);
 const ESTIMATE_AFTER: Duration = Duration::from_secs(3);
 /// Outputs that have arrived are written together, up to about this size.
 const WRITE_BYTES: usize = 64 << 10;
+/// Messages show this much of an input.
+const SHOWN_MAX: usize = 4096;
+/// How often an input is copied until its line of JSON is printed.
+const JSON_COPIES: usize = 5;
 
 struct Printer {
     map: Map<Field>,
@@ -67,7 +71,8 @@ pub(super) async fn run(
     let mut signals = Signals::listen();
     let is_submitted = Cell::new(false);
     let interrupted = || interruption(options, suggester, is_submitted.get());
-    let (lines, reading) = lines::read(options.null, space.size_limit(), output);
+    let copies = if output.json { JSON_COPIES } else { 1 };
+    let (lines, reading) = lines::read(options.null, space.size_limit(), copies, output);
     set_bar(terminal::progress_bar(&options.queue, TEMPLATE));
     let program = (!options.program.is_empty())
         .then(|| Program::new(&options.program, &options.wrapping, client, space));
@@ -77,7 +82,8 @@ pub(super) async fn run(
     };
     let queue = queue_of(client, space, options, program.as_ref())?;
     let (sender, inputs) = mpsc::channel();
-    let lines = lines.inspect(move |line| drop(sender.send(line.clone())));
+    let is_json = output.json;
+    let lines = lines.inspect(move |line| drop(sender.send(to_print(line, is_json))));
     let map = tokio::select! {
         map = start(&queue, options, lines.boxed(), &reading, suggester, output) => map?,
         () = signals.next() => return Err(interrupted()),
@@ -125,6 +131,15 @@ pub(super) async fn run(
         output.message(CLOSED_PIPE);
     }
     Ok(exit)
+}
+
+/// Returns as much of an input as the printer needs.
+fn to_print(input: &Field, is_json: bool) -> Field {
+    match input {
+        Field::Text(text) if !is_json => value::without_middle(text, SHOWN_MAX).into(),
+        Field::Bytes(bytes) if !is_json => bytes[..bytes.len().min(SHOWN_MAX)].into(),
+        whole => whole.clone(),
+    }
 }
 
 /// `bts tasks wait --job`: prints the results of all tasks of a job.

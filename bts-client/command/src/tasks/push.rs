@@ -45,7 +45,7 @@ async fn push_lines(
     size_limit: u64,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let (mut lines, reading) = lines::read(options.null, size_limit, output);
+    let (mut lines, reading) = lines::read(options.null, size_limit, 1, output);
     if options.schedule.id.is_some() {
         let first: Vec<_> = lines.take(2).collect().await;
         reading.check()?;

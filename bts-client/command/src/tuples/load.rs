@@ -1,12 +1,12 @@
 //! `bts load`: bulk-loads the tuples of a file. A first pass checks all tuples, and a second pass
-//! writes them, so that neither needs more than a batch in memory.
+//! writes them, so that a file with a tuple on each line needs only a batch in memory.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, Write};
+use std::io::{self, Read, Seek};
 use std::path::Path;
 
 use bts_client::text::{json, parse_tuple};
-use bts_client::{Field, Mode, Space, Tuple};
+use bts_client::{Mode, Space, Tuple};
 use bts_link::text;
 use indicatif::{ProgressBar, ProgressStyle};
 
@@ -25,6 +25,9 @@ type Tuples<'a> = Box<dyn Iterator<Item = Result<Tuple, String>> + Send + 'a>;
 enum Source {
     /// A tuple on each line, in either syntax.
     Lines(File),
+    /// The lines of a pipe, which can be read only once. A copy on the disk would expose the tuples
+    /// of a sealed space.
+    Piped(Vec<u8>),
     /// A JSON list of lists.
     List(Vec<u8>),
 }
@@ -72,9 +75,10 @@ pub(super) fn parse_lines<'a>(input: impl Read + Send + 'a, size_limit: u64) -> 
 
 impl Source {
     fn open(path: &Path, size_limit: u64) -> io::Result<Self> {
-        let (mut input, mut head) = (input::open(path)?, Vec::new());
+        let mut input = input::open(path)?;
+        let mut head = Vec::new();
         (&mut input).take(HEAD_BYTES).read_to_end(&mut head)?;
-        let mut all = head.chain(input);
+        let all = head.chain(input);
         // A tuple cannot contain a list.
         let text = String::from_utf8_lossy(&head);
         let in_list = text
@@ -87,14 +91,7 @@ impl Source {
         if path != Path::new("-") && path.is_file() {
             return File::open(path).map(Self::Lines);
         }
-        // A pipe can be read only once. The copy has no name, and stops at the first bad line.
-        let mut copy = io::BufWriter::new(tempfile::tempfile()?);
-        let mut lines = Lines::new(&mut all, false, size_limit);
-        while let Some(line) = lines.next_line()? {
-            copy.write_all(&line)?;
-            copy.write_all(b"\n")?;
-        }
-        Ok(Self::Lines(copy.into_inner()?))
+        text::read_at_most(all, size_limit).map(Self::Piped)
     }
 
     fn tuples(&self, size_limit: u64) -> Tuples<'_> {
@@ -103,6 +100,7 @@ impl Source {
                 Ok(()) => Ok(parse_lines(file, size_limit)),
                 Err(error) => Err(error.to_string()),
             },
+            Self::Piped(bytes) => Ok(parse_lines(&bytes[..], size_limit)),
             Self::List(bytes) => match text::decode(bytes) {
                 Ok(text) => Ok(Box::new(
                     json::tuples(text).map(|it| it.map_err(|error| error.to_string())),
@@ -124,12 +122,13 @@ async fn write<M: Mode>(
     let bar =
         ProgressBar::new(total).with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
     loop {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < BATCH
             && bytes < BATCH_BYTES
             && let Some(tuple) = tuples.next().transpose()?
         {
-            bytes += tuple.fields().iter().map(bytes_of).sum::<usize>();
+            bytes += bts_core::codec::encoded_len(&tuple);
             batch.push(tuple);
         }
         if batch.is_empty() {
@@ -139,14 +138,6 @@ async fn write<M: Mode>(
         let written = space.out_tuples(batch).await;
         *loaded += written.map_err(|error| after_writes(*loaded, error))?.len();
         bar.set_position(*loaded as u64);
-    }
-}
-
-fn bytes_of(field: &Field) -> usize {
-    match field {
-        Field::Text(text) => text.len(),
-        Field::Bytes(bytes) => bytes.len(),
-        _ => 0,
     }
 }
 

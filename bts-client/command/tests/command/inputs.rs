@@ -59,6 +59,17 @@ fn worker_obeys_its_limit_on_memory() {
 }
 
 #[test]
+fn value_that_does_not_fit_into_memory_is_refused() {
+    let site = Site::start();
+    let script = r#"small() { prlimit --rss=$((300 << 20)) bts "$@" 2>&1 | grep -c 'lacks the memory'; }
+        head -c 150M /dev/zero | tr '\0' a > value; bts out --file value '("large")'
+        small tasks push q < value; small tasks map q -- wc < value; small load value; small load - < value
+        small inp '("large", _)'; bts count '("large", _)'
+        echo a | small tasks map r --attempts 1 -- cat value"#;
+    step(&site, script, "1\n1\n1\n1\n1\n1\n1\n");
+}
+
+#[test]
 fn waiting_commands_name_the_holder() {
     let site = Site::start();
     let script = r#"bob key set db old; bts key hold db new -- true 2> log & bts lock run a -- sh -c 'touch held; sleep 600' &

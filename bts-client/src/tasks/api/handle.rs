@@ -642,10 +642,9 @@ async fn fail_if_unsaved(
 
 /// Returns a queue that waits through outages, unless the program has set a timeout.
 pub(crate) fn for_waiting(queue: &Queue) -> Queue {
-    match queue.entries().timeout {
-        Timeout::ExceptWaiting(_) | Timeout::Never => queue.without_timeout(),
-        Timeout::Total(_) | Timeout::ExceptPauses(_) => queue.clone(),
-    }
+    let mut waiting = queue.clone();
+    waiting.space.entries = queue.entries().through_outages();
+    waiting
 }
 
 /// Deserializes the result of the task with this id.

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use bts_core::codec::encoded_len;
 use bts_core::ids::VersionId;
+use bts_link::os::memory::check_room;
 
 use super::queue::{Queue, Stored};
 use crate::access::Access;
 use crate::error::{Error, Unusable};
-use crate::large::reference::is_reference;
+use crate::large::reference::{self, is_reference};
 use crate::large::source::Bytes;
 use crate::large::{self, Upload, transfer};
 use crate::space::SIZE_LIMIT;
@@ -66,6 +67,11 @@ impl Queue {
         task: &mut Task,
         is_checked: bool,
     ) -> Result<Vec<Scanned>, Error> {
+        // Writing copies the input, and so do the manifest and the encryption of a checked task.
+        let copies =
+            1 + usize::from(self.files.form() != Form::Value) + 2 * usize::from(is_checked);
+        let room = check_room(reference::bytes_of(&task.input).len(), copies);
+        room.map_err(|error| Error::invalid("task")(error.to_string()))?;
         if self.files.form() == Form::Value {
             return Ok(Vec::new());
         }

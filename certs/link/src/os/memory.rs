@@ -1,7 +1,68 @@
-//! Memory usage and memory limits of this process. Linux only.
+//! Memory usage and memory limits of this process. The kernel kills a process that exceeds its
+//! limit, so each reader of a large value first checks that the value and its next copy fit.
 
 use std::fs::read_to_string;
+use std::io::{self, ErrorKind};
 use std::path::Path;
+
+/// Smaller values are not checked, and a growing buffer is checked once for each multiple.
+const STEP_BYTES: usize = 8 << 20;
+/// The memory that must remain for everything else, such as the buffers of a transfer.
+const SPARE_BYTES: usize = 64 << 20;
+
+/// Fails unless this process can allocate this many further copies of a value.
+pub fn check_room(bytes: usize, copies: usize) -> io::Result<()> {
+    if bytes < STEP_BYTES {
+        return Ok(());
+    }
+    let needed = bytes.saturating_mul(copies).saturating_add(SPARE_BYTES);
+    let used = bytes_in("/proc/self/status", "RssAnon:").unwrap_or(0);
+    let is_free = process_limit().is_none_or(|limit| needed as u64 <= limit.saturating_sub(used));
+    if is_free && can_allocate(needed) {
+        return Ok(());
+    }
+    Err(no_room(bytes))
+}
+
+/// Makes room in a buffer, unless this process could not copy the longer buffer afterwards.
+pub fn reserve(buffer: &mut Vec<u8>, additional: usize) -> io::Result<()> {
+    let bytes = buffer.len().saturating_add(additional);
+    buffer.try_reserve(additional).or(Err(no_room(bytes)))?;
+    if bytes / STEP_BYTES == buffer.len() / STEP_BYTES {
+        return Ok(());
+    }
+    // The reserved part has no pages yet.
+    check_room(bytes.saturating_add(additional), 1).or(Err(no_room(bytes)))
+}
+
+/// Only an allocation shows whether the address space suffices. It touches no page.
+fn can_allocate(bytes: usize) -> bool {
+    let mut probe = Vec::<u8>::new();
+    let reserved = probe.try_reserve_exact(bytes);
+    std::hint::black_box(&probe);
+    reserved.is_ok()
+}
+
+fn no_room(bytes: usize) -> io::Error {
+    let why = format!(
+        "this process lacks the memory for a value of {} MiB or more: raise its memory limit, or stream the value",
+        bytes >> 20
+    );
+    io::Error::new(ErrorKind::OutOfMemory, why)
+}
+
+/// Works like [`host_memory`], but includes resource limits. Some batch systems state the memory of
+/// a job only there.
+pub fn process_limit() -> Option<u64> {
+    #[cfg(target_os = "linux")]
+    {
+        use rustix::process::{Resource, getrlimit};
+        let limits = [Resource::Rss, Resource::As].map(|resource| getrlimit(resource).current);
+        limits.into_iter().chain([host_memory()]).flatten().min()
+    }
+    #[cfg(not(target_os = "linux"))]
+    None
+}
 
 /// Returns the resident memory of this process, in bytes.
 pub fn resident_memory() -> Option<u64> {
@@ -51,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_limit_is_the_lowest_of_a_group_and_its_ancestors() -> std::io::Result<()> {
+    fn memory_limit_is_the_lowest_of_a_group_and_its_ancestors() -> io::Result<()> {
         let root = tempfile::tempdir()?;
         let root = root.path();
         fs::create_dir_all(root.join("slice/service"))?;

@@ -7,6 +7,7 @@ use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::header;
 use axum::middleware::Next;
+use bts_link::os::memory;
 use futures_util::{StreamExt, TryStreamExt};
 use serde::Deserializer;
 use serde::de::{self, DeserializeOwned, MapAccess, Visitor};
@@ -23,24 +24,32 @@ const OPTIONS_BYTES_MAX: usize = 4 << 20;
 
 /// Collects the body in one buffer.
 pub(super) async fn collect(State(server): Shared, request: Request, next: Next) -> Answer {
-    let too_large = Kind::TooLarge.because("the body is too large: raise --size-limit");
     let (head, body) = request.into_parts();
-    let mut bytes = body.size_hint().lower();
-    if bytes > server.size_limit && head.headers.contains_key(header::EXPECT) {
-        return Err(too_large);
-    }
-    let (mut all, mut chunks) = (Vec::new(), body.into_data_stream());
+    let mut all = Vec::new();
+    let reserve = |all: &mut Vec<u8>, bytes: u64| {
+        if (all.len() as u64).saturating_add(bytes) > server.size_limit {
+            return Err(Kind::TooLarge.because("the body is too large: raise --size-limit"));
+        }
+        memory::reserve(all, bytes as usize).map_err(|error| Kind::TooLarge.because(error))
+    };
+    let mut admitted = match reserve(&mut all, body.size_hint().lower()) {
+        Err(refusal) if head.headers.contains_key(header::EXPECT) => return Err(refusal),
+        admitted => admitted,
+    };
+    let mut chunks = body.into_data_stream();
     let incomplete = |_| Kind::Invalid.because("the body is incomplete");
-    while bytes <= server.size_limit {
-        all.reserve(bytes as usize - all.len());
+    let refusal = loop {
+        if let Err(refusal) = admitted {
+            break refusal;
+        }
         let Some(chunk) = chunks.try_next().await.map_err(incomplete)? else {
             return Ok(next.run(Request::from_parts(head, Body::from(all))).await);
         };
-        all.extend_from_slice(&chunk);
-        bytes = bytes.max(all.len() as u64);
-    }
+        admitted = reserve(&mut all, chunk.len() as u64).map(|()| all.extend_from_slice(&chunk));
+    };
+    drop(all);
     let _ = tokio::time::timeout(DISCARD_TIME, chunks.any(async |chunk| chunk.is_err())).await;
-    Err(too_large)
+    Err(refusal)
 }
 
 /// Parses a JSON object, whatever the content type is. An empty body means `{}`.

@@ -103,8 +103,8 @@ async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> A
         lists,
         timeout,
     } = parse_large(body, "tuple")?;
-    let (space, tuple) = (server.writing(&space, timeout, ttl, &lists)?, tuple.0);
-    unless_sealed(&space, space.out(tuple)).await?;
+    let space = server.writing(&space, timeout, ttl, &lists)?;
+    unless_sealed(&space, space.out_tuples(vec![tuple.0])).await?;
     answer(Done {})
 }
 
@@ -146,7 +146,8 @@ async fn swap(State(server): Shared, Path(space): Path<String>, body: Bytes, wai
         timeout,
     } = parse_large(body, "tuple")?;
     let space = server.writing(&space, timeout, ttl, &lists)?;
-    let (template, new) = (template.0, tuple.0);
+    let template = template.0;
+    let new = tuple.0;
     new.check(template.arity())
         .map_err(|error| Kind::Invalid.because(error))?;
     let fill = move |old: Authored<Tuple>| new.fill(&old.value).expect("the fields were checked");
@@ -213,7 +214,8 @@ async fn set_key(
         lists,
         timeout,
     } = parse(body)?;
-    let (space, value) = (server.writing(&space, timeout, ttl, &lists)?, value.0);
+    let space = server.writing(&space, timeout, ttl, &lists)?;
+    let value = value.0;
     let key = space.key(&key);
     let Some(version) = if_version else {
         let version = unless_sealed(&space, key.set(value)).await?;
