@@ -768,6 +768,7 @@ class Queue:
         files: Iterable[FilePath] = (),
         returns: Iterable[FilePath] = (),
         returns_optional: Iterable[FilePath] = (),
+        archives: Iterable[FilePath] = (),
     ) -> Handle:
         """Add a task, and return its handle.
 
@@ -779,6 +780,7 @@ class Queue:
         cores, memory: the resource requirements of this task, instead of the settings of `Space.queue`.
         files, returns, returns_optional: the input and output files of this task, in addition to those of `Space.queue`. These
             names are literal, without placeholders or wildcards. Only the handle that this push returns saves the outputs.
+        archives: further input files, into which you have packed public ones. They may be private without making the outputs private.
 
         Raises:
             ValueError: `delay`, `priority`, `cores` or `memory` is invalid.
@@ -789,7 +791,7 @@ class Queue:
         """
         at_least(1, cores=cores)
         at_least(0, memory=memory)
-        names = {"files": paths(files), "returns": paths(returns), "returns_optional": paths(returns_optional)}
+        names = {"files": paths(files), "returns": paths(returns), "returns_optional": paths(returns_optional), "archives": paths(archives)}
         return (self._push([task], after, id=id, delay=delay, priority=priority, cores=cores, memory=memory, **names))[0]
 
     def push_all(

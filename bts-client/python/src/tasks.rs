@@ -70,6 +70,8 @@ impl Queue {
         let push = push.after(after.iter().map(|handle| &handle.task));
         let names = [Push::sending, Push::returning, Push::returning_optional];
         let push = options.with_names(push, names)?;
+        let archives: Vec<String> = options.get("archives")?.unwrap_or_default();
+        let push = archives.into_iter().fold(push, Push::sending_archive);
         let tasks = options.needs()?.apply(self.tasks.clone());
         options.finish()?;
         let values: Vec<_> = values.into_iter().map(|value| value.0).collect();

@@ -21,8 +21,9 @@ import tomllib
 
 from snakemake.common.tests import TestWorkflowsLocalStorageBase
 
-from snakemake_executor_plugin_bts import ExecutorSettings
-from snakemake_executor_plugin_bts.comparison import fingerprint
+from snakemake_executor_plugin_bts import ExecutorSettings, hashes
+from snakemake_executor_plugin_bts.passages import passages_of
+from snakemake_executor_plugin_bts.stand_ins import StandIns
 
 PROGRAMS = Path(sys.executable).parent
 PRIVATE = "--shared-fs-usage", "none"
@@ -130,35 +131,145 @@ def test_files_travel_as_soon_as_a_worker_lacks_the_directory(workflow):
 def test_job_that_would_differ_on_its_worker_is_refused(workflow):
     snakefile = """
         rule all:
-            params: flags=["--strict"] if os.path.exists("st" + "rict") else []
+            params: flags=["--strict"] if os.path.exists(".git/st" + "rict") else []
             output: "out"
             shell: "echo {params.flags} >{output}"
         """
-    workflow.write({"Snakefile": snakefile, "strict": ""})
+    workflow.write({"Snakefile": snakefile, ".git/strict": ""})
     assert "in its params, only the submitter has --strict" in workflow.run("far", *PRIVATE, status=1)
-    workflow.run("far", *PRIVATE, "--bts-send", "strict")
+    workflow.run("far", *PRIVATE, "--bts-send", ".git/strict")
     assert workflow.read("out") == "--strict\n"
 
 
-def test_unnamed_files_only_warn(workflow):
+def test_job_sees_the_true_listing_and_fails_if_it_reads_what_was_not_sent(workflow):
     snakefile = """
         configfile: "config/config.yaml"
         shell("date >when-parsed.$$")
-        rule all:
-            input: "ref/genome.fa.bwt"
-            params: config["mask"], "database", "ref/" + "unnamed"
+        rule list:
+            input: "ref/genome.fa"
+            params: config["mask"]
             output: "linked", "out"  # Snakemake touches them in this order, and `linked` is also the input
-            shell: "wc -c <{params[0]} >out; ln {input} linked; echo row >>ledger.tsv; touch ref/side.tmp"
+            shell: "(wc -c <{params}; stat -c '%n %s %a %Y' ref/*.a*; find filters -type f; ls -A linked-dir/) >out; ln {input} linked"
+        rule read:
+            input: "ref/genome.fa"
+            output: "read"
+            shell: "cat {input}* >{output} || true"
+        rule search:
+            output: "found"
+            shell: "ls priv* >{output} || true"
+        rule move:
+            output: "moved"
+            shell: "mv filters/* {output}"
         """
-    large = "x" * 2_000_000
-    others = {"config/config.yaml": "{mask: ref/mask.bed, other: other.bed}", "config/secrets.env": "", "ledger.tsv": "", "database/a": ""}
-    references = {"ref/mask.bed": large, "other.bed": large, "ref/unnamed": "", "ref/genome.fa.bwt": "", "ref/genome.fa.alt": ""}
-    workflow.write({"Snakefile": snakefile, **others, **references})
-    errors = workflow.run("far", *PRIVATE)
-    warnings = "literally: other.bed", "mentions database, ref/unnamed, which", "not get ref/genome.fa.alt, which lie beside", "wrote ledger.tsv, ref/side.tmp, which"
-    assert all(it in errors for it in warnings), errors
-    assert (workflow.read("out"), workflow.read("ledger.tsv")) == ("2000000\n", "")
-    assert workflow.read(".snakemake/bts/sources.txt").split() == ["Snakefile", "config/config.yaml", "ledger.tsv", "ref/genome.fa.bwt"]
+    others = {"config/config.yaml": "mask: ref/mask.bed", "filters/a": "bad", "private/secret-name": "", "elsewhere/b": "b"}
+    workflow.write({"Snakefile": snakefile, "ref/mask.bed": "x" * 2_000_000, "ref/genome.fa": "ref", "ref/genome.fa.alt": "alt", **others})
+    (workflow.directory / "private").chmod(0o700)
+    (workflow.directory / "linked-dir").symlink_to(workflow.directory / "elsewhere")
+    (workflow.directory / "ref/genome.fa.alt").chmod(0o640)
+    os.utime(workflow.directory / "ref/genome.fa.alt", (5, 5))
+    errors = workflow.run("far", "list", "read", "search", "move", "--keep-going", *PRIVATE, status=1)
+    assert workflow.read("out") == "2000000\nref/genome.fa.alt 3 640 5\nfilters/a\nb\n"
+    assert (workflow.directory / "out").stat().st_mode == (workflow.directory / "Snakefile").stat().st_mode
+    assert all(f"the job used {it}, which" in errors for it in ("ref/genome.fa.alt", "private", "filters/a")), errors
+    assert not any((workflow.directory / it).exists() for it in ("read", "found", "moved")) and "only on its worker" not in errors
+    workflow.run("far", "read", "--bts-send", "ref/genome.fa.alt", *PRIVATE)
+    assert workflow.read("read") == "refalt"
+
+
+@pytest.mark.parametrize(
+    "command, is_void",
+    [
+        ("cat old; sleep 600", True),
+        ("ln old link; cat link; rm link", True),
+        ("ln -s old out", True),
+        ("ln old out; rm old", True),
+        ("echo new >>old; cat old", True),
+        ("read line <>old; echo new >old", True),
+        (f"{sys.executable} -c \"import mmap; file = open('old', 'r+'); mmap.mmap(file.fileno(), 0)[0]\"", True),
+        ("echo a longer text >old; cat old", False),
+        ("echo new >>old", False),
+        ("rm old; echo new >out; echo new >old; cat old", False),
+        ("ls -l; cat empty", False),
+    ],
+)
+def test_each_use_of_a_stand_in_is_seen(tmp_path, monkeypatch, command, is_void):
+    monkeypatch.chdir(tmp_path)
+    stand_ins = StandIns({"directories": [], "closed": [], "outdated": [], "links": {}, "files": {"old": [4, 0o644, 5], "empty": [0, 0o644, 5]}}, False)
+    with subprocess.Popen(["bash", "-c", command], stdout=subprocess.DEVNULL) as process:
+        stand_ins.observe(process)
+    stand_ins.check_returned("out")
+    assert stand_ins.used == ({"old"} if is_void else set())
+
+
+def test_lost_events_are_noticed(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    stand_ins = StandIns({"directories": [], "closed": [], "outdated": [], "links": {}, "files": {"old": [4, 0o644, 5]}}, False)
+    for _ in range(int(Path("/proc/sys/fs/inotify/max_queued_events").read_text())):
+        Path("own").write_bytes(b"")
+    with subprocess.Popen(["cat", "old"], stdout=subprocess.DEVNULL) as process:
+        process.wait()
+        stand_ins.observe(process)
+    assert stand_ins.has_overflowed
+
+
+def test_by_products_stay_with_their_output(workflow):
+    snakefile = """
+        rule sort:
+            output: "reads.bam"
+            shell: "echo reads >{output}; for name in reads.bam.bai mine os.py .hidden snakefile local.inc sub/file; do mkdir -p sub; echo {config[text]} >$name; done; echo row >>ledger"
+        rule use:
+            input: "reads.bam"
+            output: "count"
+            shell: "cat {input}* >{output}; echo own >mine; cat mine"
+        rule lost:
+            input: "reads.bam"
+            output: "lost"
+            shell: "cat ledger sub/* >{output} || true"
+        if os.path.exists("local.inc") and config.get("include"):
+            include: "local.inc"
+        """
+    workflow.write({"Snakefile": snakefile, "mine": "of the user", "ledger": "old\n"})
+    errors = workflow.run("far", "count", "--config", "text=index", *PRIVATE)
+    assert "sort changed .hidden, ledger, local.inc, mine, os.py, snakefile, sub/file only on its worker" in errors
+    assert [workflow.read(it) for it in ("count", "reads.bam.bai", "mine", "ledger")] == ["reads\nindex\n", "index\n", "of the user", "old\n"]
+    assert sorted(os.listdir(workflow.directory)) == [".snakemake", "Snakefile", "count", "ledger", "mine", "reads.bam", "reads.bam.bai"]
+    assert "the job used ledger, sub/file, which" in workflow.run("far", "lost", "--config", "text=index", *PRIVATE, status=1)
+    workflow.run("far", "count", "--forceall", "--config", "text=new", *PRIVATE)
+    assert workflow.read("count") == "reads\nnew\n"
+    workflow.write({"reads.bam.bai": "edited"})
+    assert "the job used reads.bam.bai, which" in workflow.run("far", "count", "--forceall", "--config", "text=third", *PRIVATE, status=1)
+    assert workflow.read("reads.bam.bai") == "edited"
+
+
+def test_only_remote_code_and_the_configuration_send_files(workflow):
+    snakefile = """
+        configfile: "config.yaml"
+        # The token is in .env
+        def token():
+            return open("of-function").read()
+        rule remote:
+            "See of-docstring"
+            output: "out"
+            shell: "sh scripts/run.sh; ls private/file named-private || true; grep -v '^#' named >out # of-shell-comment"
+        rule publish:
+            localrule: True
+            params: lambda _: token()
+            shell: "python scripts/publish.py of-local-rule"
+        """
+    unsent = ".env of-function of-docstring of-shell-comment of-local-rule of-local-script of-yaml-comment of-script-comment named-private private/file"
+    code = {"config.yaml": "a: of-config # of-yaml-comment", "scripts/run.sh": "cat of-script # of-script-comment", "scripts/publish.py": "open('of-local-script')"}
+    workflow.write({"Snakefile": snakefile, **code, **dict.fromkeys([*unsent.split(), "named", "of-config", "of-script"], "text")})
+    (workflow.directory / "named-private").chmod(0o600)
+    (workflow.directory / "private").chmod(0o700)
+    workflow.run("far", *PRIVATE)
+    assert workflow.read(".snakemake/bts/sources.txt").split() == ["Snakefile", "config.yaml", "named", "of-config", "of-script", "scripts/run.sh"]
+
+
+def test_formatted_strings_and_notebooks_have_no_words_in_comments():
+    notebook = json.dumps({"cells": [{"cell_type": "markdown", "source": ["secret"]}, {"cell_type": "code", "source": ["read('a') # secret"]}]})
+    for text, suffix in (notebook, ".ipynb"), ('run(f"cat {x} a # {x} secret")', ".py"), ("read('#', 'a')#secret", ".R"):
+        [passage] = passages_of(text, suffix, suffix == ".py", [])
+        assert "a" in passage.words and "secret" not in passage.words
 
 
 def test_job_that_changes_its_input_fails(workflow):
@@ -184,10 +295,9 @@ def test_text_of_a_worker_sends_no_file(tmp_path, workers):
     workflow.write({"Snakefile": snakefile, "../outside.txt": "SECRET", "inside.txt": "SECRET", "large.db": "SECRET" * 200_000})
     (workflow.directory / "link.txt").symlink_to("../outside.txt")
     for options in (), ("--force",):
-        errors = workflow.run("far", *options, *PRIVATE)
-        assert "SECRET" not in workflow.read("loot") and "mentions inside.txt, large.db, which" in errors, errors
+        assert "the job used inside.txt, large.db, link.txt, which" in workflow.run("far", *options, *PRIVATE, status=1)
     # The file of the worker has outlived its rule, but Snakemake remembers it.
-    workflow.write({"Snakefile": "rule all:\n  output: 'out'\n  shell: 'touch out # stats.json'"})
+    workflow.write({"Snakefile": "rule all:\n  output: 'out'\n  shell: 'touch out; ls stats.json'"})
     workflow.run("far", *PRIVATE)
     assert workflow.read(".snakemake/bts/sources.txt") == "Snakefile\n"
 
@@ -209,23 +319,26 @@ def test_only_named_workers_see_and_run_jobs(workflow, config):
 def test_worker_with_another_reference_declines(tmp_path, workers, options):
     workflow, reference = Workflow(tmp_path / "flow"), tmp_path / "reference"
     snakefile = f"rule all:\n  input: '{reference}'\n  output: 'out'\n  shell: 'cp {{input}} out'"
-    workflow.write({"Snakefile": snakefile, "../reference": "release 2", "../old": "release 1"})
+    workflow.write({"Snakefile": snakefile, "../reference": "A" * 100_000 + "C" + "A" * 9_000_000, "../old": "A" * 100_000 + "T" + "A" * 9_000_000})
     with worker("old", prefix=["bwrap", "--die-with-parent", "--dev-bind", "/", "/", "--bind", tmp_path / "old", reference]):
         errors = workflow.run("old", *options, status=1)
     assert "no worker can run it" in errors and f"the input {reference} is missing on this worker, or differs" in errors
     workflow.run("near", *options)
-    assert workflow.read("out") == "release 2"
+    assert workflow.read("out") == reference.read_text()
 
 
-def test_fingerprint_samples_large_files(tmp_path):
-    file = tmp_path / "file"
-    fingerprints = []
-    for position in None, 100_000, (16 << 20) - 1:
-        file.write_bytes(bytes(16 << 20) if position is None else bytes(position) + b"x" + bytes((16 << 20) - position - 1))
-        os.utime(file, (len(fingerprints),) * 2)
-        fingerprints.append([fingerprint(it, is_complete) for it in (file, tmp_path) for is_complete in (False, True)])
-    differences = [[it != old for it, old in zip(new, fingerprints[0])] for new in fingerprints[1:]]
-    assert differences == [[False, True, False, True], [True, True, False, True]]
+def test_hash_is_kept_until_the_file_changes(tmp_path):
+    file, cache = tmp_path / "data/file", tmp_path / "cache"
+    file.parent.mkdir()
+    seen = set()
+    for contents in b"a", b"b":
+        file.write_bytes(contents)
+        os.utime(file, (5, 5))
+        first = [hashes.fingerprint(it, cache) for it in (file, file.parent)]
+        hashes._hash.cache_clear()
+        assert [hashes.fingerprint(it, cache) for it in (file, file.parent)] == first and not hashes._hash.cache_info().misses
+        seen.update(first)
+    assert len(seen) == 4
 
 
 @pytest.fixture
@@ -407,7 +520,8 @@ def test_checked_rule_needs_agreement_and_gets_a_receipt(workflow, config, clien
     attesters = {it: tomllib.loads(names)["policy"]["names"][it] for it in ("alice", "producer")}
     receipt, task = (workflow.read(f".snakemake/bts/receipts/same.out.{it}") for it in ("json", "task"))
     assert bts.verify(receipt, attesters=attesters, queue="far", task=task, returns=["same.out"], directory=workflow.directory) == ["alice", "producer"]
-    [archive] = (str(it.relative_to(workflow.directory)) for it in workflow.directory.glob(".snakemake/bts/receipts/*.tar"))
+    archive = json.loads(task)["sources"]
+    assert not (workflow.directory / archive).stat().st_mode & 0o077
     assert bts.verify(receipt, attesters=attesters, queue="far", task=task, files=["in", archive], returns=["same.out"], directory=workflow.directory)
     workflow.write({"Snakefile": textwrap.dedent(snakefile) + "localrules: all"})
     assert "names attesters, but runs on this host" in workflow.run("far", "third.out", status=1)
@@ -523,7 +637,7 @@ def test_attester_runs_only_the_sources_and_gets_no_secret(workflow, conda, monk
     with worker("conda", "--sandbox"):
         run()
         token, kept_tool = workflow.read("out").split(" ", 1)
-        assert token == "SECRET" and "wrote side, which" in run(*checked)
+        assert token == "SECRET" and "changed side only on its worker" in run(*checked)
         token, fresh_tool = workflow.read("out").split(" ", 1)
         assert token == "none" and fresh_tool != kept_tool and "SECRET" not in workflow.read(".snakemake/bts/receipts/out.task")
         assert "cannot have a --precommand" in run(*checked, "--precommand", "true", status=1)

@@ -8,7 +8,6 @@ A *reference* is an input that is not uploaded, because the worker is expected t
 """
 
 import contextlib
-import functools
 import hashlib
 import json
 import os
@@ -19,14 +18,14 @@ from pathlib import Path
 
 from snakemake.io import is_flagged
 
+from .hashes import fingerprint
+
 # Paths and addresses differ between hosts. A path may be followed by the syntax of a shell command.
 _ABSOLUTE_PATH = re.compile(r"""(?<![\w./}])/[^\s'",;|&<>()]*""")
 _ADDRESS = re.compile(r" at 0x[0-9a-f]+")
 # Snakemake writes this for a value that depends on a file which does not exist yet.
 _UNKNOWN = "<TBD>"
 _SHOWN_MAX = 5
-# The fingerprint of a large file covers this many evenly spaced blocks.
-_BLOCKS, _BLOCK_BYTES = 64, 64 << 10
 
 
 class _Blank:
@@ -94,14 +93,6 @@ def unfilled_texts_of(job) -> list[str]:
     return list(_texts(values))
 
 
-def texts_of(job) -> list[str]:
-    """Return `unfilled_texts_of` plus the expanded strings. A worker may have chosen these, so use them only for warnings."""
-    values = [*unfilled_texts_of(job), *job.params]
-    with contextlib.suppress(Exception):
-        values.append(job.shellcmd)
-    return list(_texts(values))
-
-
 def _literals_in(code) -> Iterator:
     for it in code.co_consts:
         yield from _literals_in(it) if isinstance(it, type(code)) else [it]
@@ -150,50 +141,11 @@ def is_within(path: str | Path, directories: Iterable[str | Path]) -> bool:
     return any(real.is_relative_to(os.path.realpath(it)) for it in directories)
 
 
-def differing_reference(jobs: list, expected: dict[str, str | None], own_directories: list[str], is_checked: bool) -> str | None:
+def differing_reference(jobs: list, expected: dict[str, str | None], own_directories: list[str], cache: str | None) -> str | None:
     """Return a reference that differs from the submitter's file. Its path may differ here, for example below the home directory."""
     paths = files_read_by(jobs)
     moved = {expected[it] for it in expected.keys() - paths}
     for path in (it for it in paths if not is_within(it, own_directories)):
-        if fingerprint(path, is_checked) not in ({expected[path]} if path in expected else moved):
+        if fingerprint(path, cache) not in ({expected[path]} if path in expected else moved):
             return path
     return None
-
-
-def fingerprint(path: str | Path, is_complete: bool) -> str | None:
-    """Hash the names and sizes in a directory, or the size and sampled blocks of a file. With `is_complete`, hash all bytes."""
-    if os.path.isdir(path):
-        summary = lambda it: fingerprint(it, True) if is_complete else os.path.getsize(it)
-        entries = [(os.path.relpath(it, path), summary(it)) for it in files_below(path)]
-        return hashlib.sha256(json.dumps(entries).encode()).hexdigest()
-    if not os.path.isfile(path):
-        return "special" if os.path.exists(path) else None
-    return _file_fingerprint(os.path.abspath(path), is_complete, tuple(status_of(path)))
-
-
-@functools.lru_cache(1 << 16)
-def _file_fingerprint(path: str, is_complete: bool, _status: tuple) -> str:
-    size = os.path.getsize(path)
-    with open(path, "rb") as file:
-        if is_complete or size <= _BLOCKS * _BLOCK_BYTES:
-            return hashlib.file_digest(file, "sha256").hexdigest()
-        digest = hashlib.sha256(str(size).encode())
-        for block in range(_BLOCKS):
-            file.seek(block * (size - _BLOCK_BYTES) // (_BLOCKS - 1))
-            digest.update(file.read(_BLOCK_BYTES))
-        return digest.hexdigest()
-
-
-def status_of(path: str | Path) -> list[tuple]:
-    """Return a value that changes whenever a file or the contents of a directory change."""
-    statuses = ((it, os.stat(it)) for it in (files_below(path) if os.path.isdir(path) else [os.fspath(path)]))
-    return [(name, it.st_size, it.st_mtime_ns, it.st_ctime_ns, it.st_ino) for name, it in statuses]
-
-
-def files_below(directory: str | Path) -> list[str]:
-    """List files recursively. Follow symbolic links, except links to an ancestor directory."""
-    found = []
-    for parent, children, files in os.walk(directory, followlinks=True):
-        children[:] = [it for it in children if not is_within(parent, [os.path.join(parent, it)])]
-        found += filter(os.path.isfile, (os.path.join(parent, it) for it in files))
-    return sorted(found)

@@ -21,9 +21,9 @@ import bts.aio
 
 from . import software
 from .comparison import members
-from .job import LOGS_MARK, NAMES_MAX, UNSHARED
 from .patches import around
 from .plan import Plan, Planner
+from .protocol import LOGS_MARK, NAMES_MAX, UNSHARED
 from .receipts import Receipts
 from .resources import Check, check_of, check_resources, requirements_of
 from .run import Run
@@ -66,9 +66,13 @@ class Executor(RealExecutor):
         self._warnings = _Warnings(self._warn_once)
         logging.getLogger("bts").addHandler(self._warnings)
         self._run = Run()
-        self._planner = Planner(self, self._run)
-        self._receipts = Receipts(self.workflow, self._client, self._run, self._settings.queue)
-        self._require_receipts()
+        try:
+            self._planner = Planner(self, self._run)
+            self._receipts = Receipts(self.workflow, self._client, self._run, self._settings.queue)
+            self._require_receipts()
+        except WorkflowError:
+            self._stop()
+            raise
         if ignored_resources:
             self._warn_once(f"these resources have no effect: {', '.join(ignored_resources)}; bts_queue chooses the workers of a rule")
 
@@ -118,6 +122,7 @@ class Executor(RealExecutor):
         @around(self.dag, "postprocess_after_update")
         async def verify_after_update(postprocess) -> None:
             await postprocess()
+            self._planner.lineage.update()
             self._receipts.verify_all()
 
         @around(self.dag, "register_running")
@@ -125,11 +130,7 @@ class Executor(RealExecutor):
             self._receipts.verify_inputs(jobs)
             register(jobs)
 
-        try:
-            self._receipts.verify_all()
-        except WorkflowError:
-            self._stop()
-            raise
+        self._receipts.verify_all()
 
     def _refuse_impossible_settings(self) -> None:
         remote = self.workflow.remote_execution_settings
@@ -183,8 +184,8 @@ class Executor(RealExecutor):
             try:
                 handle, result = await self._submit(job, plan, check)
             finally:
-                if plan.bundle:
-                    plan.bundle.unlink(missing_ok=True)
+                for path in plan.temporary:
+                    path.unlink(missing_ok=True)
             if not is_shared:
                 await asyncio.to_thread(self._touch_and_protect, job)
             if not is_shared or result != UNSHARED:
@@ -204,10 +205,6 @@ class Executor(RealExecutor):
             if is_shared:
                 return self._planner.shared(job)
             plan = self._planner.private(job, is_checked, self._backups[job])
-        if plan.unsent:
-            self._warn_once(f"{job.name} mentions {_listed(plan.unsent)}, which are not uploaded: if the job reads them, make them inputs, or use --bts-send", f"unsent {job.name}")
-        if plan.neighbors:
-            self._warn_once(f"{job.name} does not get {_listed(plan.neighbors)}, which lie beside its inputs: if the job reads them, make them inputs", f"neighbors {job.name}")
         if is_checked and self.envvars():
             self._warn_once(f"checked jobs do not get the variables {_listed(list(self.envvars()))}, because each verifier of a receipt could read them")
         for member in members(job):
@@ -227,7 +224,8 @@ class Executor(RealExecutor):
         """Run a task, and resubmit it if the lease of this process expires. Return the handle and the result."""
         needs = requirements_of(job)
         queue_name = needs.queue or self._settings.queue
-        files = {"files": plan.inputs, "returns": plan.outputs, "returns_optional": [] if check else plan.logs}
+        optional = [] if check else [*plan.logs, *filter(None, [plan.by_products])]
+        files = {"files": plan.inputs, "archives": plan.archives, "returns": plan.outputs, "returns_optional": optional}
         while True:
             queue = await self._queue(queue_name, plan.root, check)
             try:
@@ -259,10 +257,16 @@ class Executor(RealExecutor):
             raise await self._failure(job, plan, handle, error, is_checked) from None
         finally:
             explaining.cancel()
-        dropped = await self._save_receipt(job, plan, handle) if is_checked else _parsed(result, list)
-        if dropped:
-            self._warn_once(f"{job.name} wrote {_listed(dropped)}, which its rule does not name, so they were discarded: make them outputs or logs to keep them", f"dropped {job.name}")
+        side_files = await self._save_receipt(job, plan, handle) if is_checked else _parsed(result, dict)
+        if plan.archives:
+            await asyncio.to_thread(self._save_side_files, job, plan, side_files)
         return result
+
+    def _save_side_files(self, job, plan: Plan, report: dict) -> None:
+        with self._planning:
+            lost = self._planner.save_side_files(job, plan, report)
+        if lost:
+            self._warn_once(f"{job.name} changed {_listed(lost)} only on its worker: make them outputs or logs to keep them", f"lost {job.name}")
 
     async def _explain(self, job, handle: bts.aio.Handle, queue: str, is_checked: bool) -> None:
         pause = _QUIET_SECONDS
@@ -310,19 +314,20 @@ class Executor(RealExecutor):
         await _remove(handle)
         return _Failed(f"{reason}\nThe full output of the job{where} is in {path}", [path])
 
-    async def _save_receipt(self, job, plan: Plan, handle: bts.aio.Handle) -> list:
-        """Save the receipt and the logs, and return the files that the job wrote but did not return."""
+    async def _save_receipt(self, job, plan: Plan, handle: bts.aio.Handle) -> dict:
+        """Save the receipt and the logs, and return the side files. One attester must not be able to conceal a file."""
         verdict = (await handle.info()).verdict
         agreed = verdict.names("agreed")
         outputs = await _outputs_of_workers(handle)
-        logs, dropped = _report_in(outputs.get(agreed[0], ""))
+        reports = [_report_in(outputs.get(it, "")) for it in sorted(agreed)]
+        logs = reports[0][0]
         for name in plan.logs:
             _write(plan.root / name, logs.get(name, ""))
         path = self._receipts.save(plan, verdict.receipt)
         self.logger.info(f"bts: {', '.join(agreed)} agree on the outputs of {job.name}; the receipt is {path}")
         if differed := verdict.names("differed"):
             self._warn_once(f"{', '.join(differed)} returned different outputs for {job.name}")
-        return dropped
+        return {name: size for _, sizes in reports for name, size in sizes.items() if size is not None}
 
 
 class _Warnings(logging.Handler):
@@ -365,11 +370,11 @@ def _of_kind(value, kind: type):
     return value if isinstance(value, kind) else kind()
 
 
-def _report_in(output: str) -> tuple[dict[str, str], list]:
-    """Return the logs and the discarded files of an attester."""
+def _report_in(output: str) -> tuple[dict[str, str], dict]:
+    """Return the logs and the side files of an attester."""
     report = _parsed(output.rpartition(LOGS_MARK)[2], dict)
     logs = {name: text for name, text in _of_kind(report.get("logs"), dict).items() if isinstance(text, str)}
-    return logs, _of_kind(report.get("dropped"), list)
+    return logs, _of_kind(report.get("side_files"), dict)
 
 
 def _listed(names: list) -> str:

@@ -1,7 +1,7 @@
 """The program that a worker runs for each task. It reads the task that `plan` wrote, and starts Snakemake for the job.
 
 The program imports only the standard library, so that it starts quickly. Its argument is the directory for software, or
-`IN_SANDBOX`. Its result is `UNSHARED`, or a JSON list with some of the undeclared files that the job wrote, which are discarded.
+`IN_SANDBOX`. Its result is `UNSHARED`, or a JSON object with the size of each side file of the job.
 """
 
 import json
@@ -9,29 +9,25 @@ import os
 import shutil
 import subprocess
 import sys
+import tarfile
 import tempfile
 import time
 from threading import Thread
 
-VERSION = 2
-# The result of a worker that does not see the submitter's directory.
-UNSHARED = "/unshared"
-IN_SANDBOX = "sandbox"
-# The prefix of the stderr line with a checked job's logs and discarded files, as JSON. A task keeps the last 96 KiB of its log.
-LOGS_MARK = "bts-snakemake logs: "
+# Importing the package would import Snakemake.
+sys.path.append(os.path.dirname(__file__))
+import side_files  # noqa: E402
+from protocol import EXCHANGE, FILES_MAX, IMPLICIT_CODE, IN_SANDBOX, LOGS_MARK, NAMES_MAX, UNSHARED, VERSION  # noqa: E402
+from stand_ins import StandIns  # noqa: E402
+
+# A task keeps the last 96 KiB of its log, where an attester reports its logs and this many of its side files.
 LOGS_BYTES_MAX = 64 << 10
+REPORTED_MAX = 200
 # A failed task keeps this many bytes of partial output.
 PARTIAL_OUTPUT_BYTES_MAX = 15 << 20
 # With this exit code, `bts tasks work` leaves the task to other workers.
 DECLINE = 69
-EXCHANGE = "BTS_SNAKEMAKE_EXCHANGE"
 WATCH_SECONDS = 0.25
-# A message lists at most this many files.
-NAMES_MAX = 10
-# A placeholder among the sources is a dangling link to this name, so that a listing shows the file, but reading it fails.
-NOT_SENT = "not-sent-by-bts/name-it-as-an-input"
-# Python, R or Snakemake runs files with these suffixes although no rule names them.
-IMPLICIT_CODE = ".py", ".pyc", ".so", ".Rprofile", ".Renviron", ".post-deploy.sh", ".pin.txt"
 # The worker sets this variable, not the submitter.
 IS_CHECKED = os.environ.get("BTS_TASK_CHECKED") == "1"
 
@@ -60,7 +56,8 @@ class Snakemake:
 
     def __init__(self, task: dict, python: str, options: list[str], variables: dict[str, str], **expected) -> None:
         self._exchange = tempfile.TemporaryFile("w+")
-        json.dump({it: task[it] for it in ("references", "deployment", "runtime_minutes")} | {"is_checked": IS_CHECKED} | expected, self._exchange)
+        expected |= {"is_checked": IS_CHECKED, "hashes": os.path.join(software_directory(), "hashes")}
+        json.dump({it: task[it] for it in ("references", "deployment", "runtime_minutes")} | expected, self._exchange)
         self._exchange.seek(0)
         command = [python, "-P", "-m", "snakemake_executor_plugin_bts.spawned", *options, *task["arguments"]]
         if task["precommand"]:
@@ -74,14 +71,14 @@ class Snakemake:
         environment = defaults | dict(os.environ) | own | task["environment"] | variables
         self.process = subprocess.Popen(command, cwd=task["directory"], env=environment, stdin=subprocess.DEVNULL, stdout=sys.stderr, pass_fds=[descriptor])
 
-    def wait(self) -> tuple[bool, list[str]]:
-        """Return whether the job failed, and its discarded files."""
+    def wait(self) -> tuple[bool, dict]:
+        """Return whether the job failed, and the report with its declared files."""
         has_failed = self.process.wait() != 0
         self._exchange.seek(0)
         report = json.loads(self._exchange.read() or "{}")
         if "declined" in report:
             raise Declined(report["declined"])
-        return has_failed, report.get("dropped", [])
+        return has_failed, report
 
 
 def run_shared(task: dict) -> int:
@@ -133,18 +130,72 @@ def run_private(task: dict) -> int:
     options = ["--conda-prefix", f"{software}/conda", "--apptainer-prefix", f"{software}/images"] if task["deployment"] else []
     # conda makes hard links to its packages, so a job could change them through its environment.
     variables = {"CONDA_PKGS_DIRS": f"{software}/packages", "CONDA_ENVS_PATH": f"{software}/named"} if "conda" in task["deployment"] else {}
-    private = {"root": os.getcwd(), "workdir": os.path.abspath(task["workdir"]), "returned": task["outputs"] + task["logs"], "jobs": task["expected"]}
-    has_failed, dropped = Snakemake(task, sys.executable, options, variables, own_directories=[os.getcwd()], private=private).wait()
-    for name in task["outputs"] + task["logs"]:
+    before = side_files.scan()
+    stand_ins = create_stand_ins(task["listing"])
+    private = {"root": os.getcwd(), "workdir": os.path.abspath(task["workdir"]), "marker": stand_ins.marker, "jobs": task["expected"]}
+    snakemake = Snakemake(task, sys.executable, options, variables, own_directories=[os.getcwd()], private=private)
+    stand_ins.observe(snakemake.process)
+    has_failed, declared = snakemake.wait()
+    returned = list(side_files.files_in(task["outputs"] + task["logs"]))
+    for name in returned:
+        stand_ins.check_returned(name)
+    has_failed |= report_void_run(task, stand_ins)
+    sizes = None if has_failed else collect_side_files(task, stand_ins, before, declared, returned)
+    # A log may be a link to a stand-in.
+    logs = [it for it in task["logs"] if os.path.isfile(it) and not (stand_ins.used and os.path.islink(it))]
+    for name in logs if sizes is None else task["outputs"] + task["logs"]:
         replace_links(name)
-    logs = [it for it in task["logs"] if os.path.isfile(it)]
     if IS_CHECKED:
-        print_logs(logs, dropped)
-    elif has_failed:
-        keep_only(logs, task["outputs"])
+        print_logs(logs, sizes or {})
+    elif sizes is None:
+        keep_only(logs, task["outputs"] + [it for it in task["logs"] if os.path.islink(it)])
     else:
-        json.dump(dropped, sys.stdout)
-    return int(has_failed)
+        json.dump(sizes, sys.stdout)
+    return int(sizes is None)
+
+
+def create_stand_ins(listing: str) -> StandIns:
+    with open(listing) as file:
+        entries = json.load(file)
+    try:
+        return StandIns(entries, IS_CHECKED)
+    except OSError as error:
+        raise Declined(f"this worker cannot observe which files the job opens: {error}") from None
+
+
+def report_void_run(task: dict, stand_ins: StandIns) -> bool:
+    if stand_ins.used:
+        print(
+            f"the job used {shown(task, stand_ins.used)}, which this worker did not get: declare each as an input of the rule, or pass it to "
+            "--bts-send. If an earlier job writes one, declare it as an output of that job",
+            file=sys.stderr,
+        )
+    elif stand_ins.has_overflowed:
+        print("the job opened files faster than this worker could check them: raise fs.inotify.max_queued_events here", file=sys.stderr)
+    return bool(stand_ins.used) or stand_ins.has_overflowed
+
+
+def collect_side_files(task: dict, stand_ins: StandIns, before: dict, declared: dict, returned: list[str]) -> dict[str, int | None] | None:
+    """Pack the side files that the submitter can save or compare, and return the sizes of all. Return None if the job has changed an input."""
+    if not os.path.exists(stand_ins.marker):
+        return {}
+    inputs, existed = set(declared["inputs"]), before | stand_ins.created
+    changes = side_files.changes(existed, {*declared["products"], *stand_ins.links}, os.stat(stand_ins.marker).st_ctime_ns)
+    changed_inputs = {it for it in changes if it in before and side_files.is_within(it, inputs)}
+    if edited := [it for it in changed_inputs if changes[it]]:
+        print(f"the job changed its input {shown(task, edited)}: copy the file first, or mark it with update()", file=sys.stderr)
+        return None
+    sizes = {name: it and (os.path.getsize(name) if os.path.isfile(name) else 1) for name, it in changes.items() if name not in changed_inputs}
+    if task["by_products"] and len(returned) < FILES_MAX:
+        directories = set(map(os.path.dirname, task["outputs"]))
+        wanted = (it for it in sizes if it in existed or os.path.dirname(it) in directories)
+        side_files.pack(task["by_products"], filter(stand_ins.is_true, wanted), sum(map(os.path.getsize, returned)))
+    return sizes
+
+
+def shown(task: dict, names) -> str:
+    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
+    return ", ".join(os.path.relpath(it, task["workdir"]) for it in sorted(names)[:NAMES_MAX]) + more
 
 
 def software_directory() -> str:
@@ -157,10 +208,8 @@ def software_directory() -> str:
 
 def refuse_code_among_inputs(task: dict) -> None:
     """Ensure that a checked job runs only code from the sources, because an unchecked worker may have written any input."""
-    import tarfile
-
     with tarfile.open(task["sources"]) as archive:
-        sources = {os.path.normpath(os.path.join(task["sources_base"], it.name)): it for it in archive if it.linkname != NOT_SENT}
+        sources = {os.path.normpath(os.path.join(task["sources_base"], it.name)): it for it in archive}
         for directory, _, files in os.walk("."):
             for path in (os.path.normpath(os.path.join(directory, it)) for it in files):
                 if path in sources:
@@ -188,8 +237,6 @@ def reset_future_mtimes() -> None:
 
 def unpack(archive: str, base: str) -> None:
     """Extract an archive. Keep existing inputs with the same names, because they are newer."""
-    import tarfile
-
     with tarfile.open(archive) as sources:
         members = [it for it in sources if not os.path.lexists(os.path.join(base, it.name))]
         sources.extractall(base, members, filter="data")
@@ -218,13 +265,14 @@ def end_of(file: str, length: int) -> bytes:
         return (f"[... {omitted} bytes omitted ...]\n".encode() if omitted else b"") + opened.read(length)
 
 
-def print_logs(logs: list[str], dropped: list[str]) -> None:
+def print_logs(logs: list[str], sizes: dict[str, int | None]) -> None:
     """Print logs to stderr, because attesters must agree on all that they return. Only the submitter can read an attester's stderr."""
     length = LOGS_BYTES_MAX
-    report = lambda: json.dumps({"logs": {it: end_of(it, length).decode(errors="replace") for it in logs}, "dropped": dropped})
+    sizes = {it: sizes[it] for it in sorted(sizes, key=len)[:REPORTED_MAX]}
+    report = lambda: json.dumps({"logs": {it: end_of(it, length).decode(errors="replace") for it in logs}, "side_files": sizes})
     while length and len(text := report()) > LOGS_BYTES_MAX:
         length = length * 3 // 4
-    if logs or dropped:
+    if logs or sizes:
         print(f"\n{LOGS_MARK}{text}", file=sys.stderr)
 
 

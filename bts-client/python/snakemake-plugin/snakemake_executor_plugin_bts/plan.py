@@ -1,5 +1,6 @@
 """Converts a Snakemake job into a task: the instructions for the worker, and the files to upload and download."""
 
+import io
 import json
 import os
 import shlex
@@ -18,9 +19,13 @@ from snakemake_interface_common.exceptions import WorkflowError
 from snakemake_interface_executor_plugins.settings import SharedFSUsage
 
 from . import software
-from .comparison import describe, files_below, files_read_by, fingerprint, is_within, members, name_of, texts_of, unfilled_texts_of
-from .job import NAMES_MAX, VERSION
+from .by_products import ByProducts
+from .comparison import describe, files_read_by, is_within, members, name_of, unfilled_texts_of
+from .hashes import files_below, fingerprint
+from .lineage import Lineage
+from .listing import Listing, Scope, with_parents
 from .patches import job_arguments
+from .protocol import FILES_MAX, VERSION
 from .resources import number_of
 from .run import Run
 from .sources import Sources, absolute, common_directory, companions_of_environment
@@ -28,8 +33,8 @@ from .sources import Sources, absolute, common_directory, companions_of_environm
 # These options name places on the submitter's host.
 _LOCAL_OPTIONS = {"--directory", "--configfiles", "--shared-fs-usage", "--runtime-source-cache-path", "--scheduler-solver-path"}
 _LOCAL_OPTIONS |= {"--conda-base-path", "--conda-prefix", "--apptainer-prefix"}
-# A task can have this many input files.
-_FILES_MAX = 1000
+# The name of a checked job's listing in its archive of the sources.
+_LISTING = ".snakemake-listing.json"
 
 
 @dataclass
@@ -41,12 +46,12 @@ class Plan:
     inputs: list[str] = field(default_factory=list)
     outputs: list[str] = field(default_factory=list)
     logs: list[str] = field(default_factory=list)
-    unsent: list[str] = field(default_factory=list)
-    """The files that the job mentions, but that are not uploaded."""
-    neighbors: list[str] = field(default_factory=list)
-    """The files beside the job's inputs that a program may read, but that are not uploaded."""
-    bundle: Path | None = None
-    """The archive of the smallest inputs, if there are too many for a task."""
+    archives: list[str] = field(default_factory=list)
+    """The inputs that are private only because the executor has packed them."""
+    by_products: str | None = None
+    """The archive in which the worker returns side files."""
+    temporary: list[Path] = field(default_factory=list)
+    """The files to remove when the task has ended."""
     input_hashes: dict[str, str | None] = field(default_factory=dict)
     """The inputs for which the receipt of a checked job is valid. These names are relative to the working directory."""
 
@@ -56,6 +61,15 @@ class Planner:
         self._executor, self._workflow, self._run = executor, executor.workflow, run
         self._start = Path(self._workflow.workdir_init)
         self._workdir = Path.cwd()
+        self.lineage = Lineage(self._workflow.dag, str(self._workdir))
+        hidden = self._executor.executor_settings.hide
+        self._hidden = {str(absolute(it, self._workdir)) for it in hidden.split(",")} if hidden else set()
+        if missing := [it for it in self._hidden if not os.path.isdir(it)]:
+            raise WorkflowError(f"--bts-hide names {missing[0]}, which is not a directory.")
+
+    @cached_property
+    def _by_products(self) -> ByProducts:
+        return ByProducts(self._run.home / "side-files", self._workdir)
 
     def back_up(self, job) -> dict[Path, Path]:
         """Back up the outputs that a job will update, and return the backup of each."""
@@ -65,14 +79,9 @@ class Planner:
     @cached_property
     def sources(self) -> Sources:
         wanted = self._executor.executor_settings.send
-        sources = Sources(self._workflow, self._workdir, wanted.split(",") if wanted else [], self._run.directory)
+        sources = Sources(self._workflow, self._workdir, wanted.split(",") if wanted else [], self._hidden, self._by_products.all_saved(), self._run.new_file(".tar"))
         listing = self._run.save("sources.txt", "".join(f"{os.path.relpath(it, self._workdir)}\n" for it in sorted(sources.files)))
         self._executor.logger.info(f"bts: each job gets the files listed in {listing}")
-        if left_out := sorted(os.path.relpath(it, self._workdir) for it in sources.large - sources.inputs):
-            self._executor.logger.warning(
-                f"bts: these large files are uploaded only for the jobs whose parameters or commands name them literally: {', '.join(left_out[:NAMES_MAX])}. "
-                "If a script or the Snakefile reads one, make it an input, or use --bts-send"
-            )
         return sources
 
     def shared(self, job) -> Plan:
@@ -88,7 +97,7 @@ class Planner:
         has_shared_software = SharedFSUsage.SOFTWARE_DEPLOYMENT in self._workflow.storage_settings.shared_fs_usage
         python = sys.executable if has_shared_software else None
         directories = [str(self._start), str(self._workdir)]
-        references = self._references([it for it in files_read_by(members(job)) if not is_within(absolute(it, self._workdir), directories)], False)
+        references = self._references([it for it in files_read_by(members(job)) if not is_within(absolute(it, self._workdir), directories)])
         place = {"directory": str(self._start), "shared_directories": directories, "marker": str(self._run.marker), "python": python}
         return Plan(self._task(job, arguments, False, references=references, **place), self._workdir)
 
@@ -102,28 +111,44 @@ class Planner:
         inputs = self._inputs(job)
         if not is_checked:
             inputs |= self._computed_environments(job)
-        mentioned = self.sources.named_by(text for it in members(job) for text in texts_of(it))
-        neighbors = self.sources.neighbors(inputs)
-        inputs |= self.sources.named_by(text for it in members(job) for text in unfilled_texts_of(it)) & self.sources.large
-        mentioned |= self.sources.named_by(word for it in members(job) for part in ("config", "variables") for word in describe(it, False).get(part, []))
-        known = inputs | self.sources.files | {absolute(it, self._workdir) for member in members(job) for it in member.products()}
-        unsent, neighbors = ([os.path.relpath(it, self._workdir) for it in sorted(_unrelated(paths, known))] for paths in (mentioned, neighbors))
+        declared = set(map(str, inputs))
+        ancestors = self.lineage.ancestors(declared)
+        lost = self._by_products.lost_by(self._products_of(ancestors))
+        if outdated := sorted(lost.keys() & declared):
+            name = os.path.relpath(outdated[0], self._workdir)
+            raise WorkflowError(f"An earlier job changed {name} only on its worker. Declare the file as an output of that job, with update() if it exists.")
+        own = set(self._products_of(members(job)))
+        inputs |= self.sources.large_files_in(text for it in members(job) for text in unfilled_texts_of(it))
+        inputs.update(map(Path, self._by_products.sent_with(declared) - own - self._by_products.saved_with(own)))
         inputs = set(_without(_outermost(inputs), outputs | logs | {self._workdir / ".snakemake"}))
-        archive = self._run.keep(self.sources.archive) if is_checked else self.sources.archive
         root = common_directory([self.sources.base, *(it.parent for it in inputs | outputs | logs)])
         name = lambda path: str(path.relative_to(root))
-        inputs, bundle = self._bundle(inputs, root, _FILES_MAX - len(copies) - 2, is_checked)
-        inputs |= {archive, *copies.values(), *filter(None, [bundle])}
-        plan = Plan("", root, *(sorted(map(name, it)) for it in (inputs, outputs, logs)), unsent, neighbors, None if is_checked else bundle)
+        listing = self._listing(root, inputs | copies.keys(), outputs | logs, own, ancestors, is_checked)
+        for path in sorted(lost.keys() - own):
+            if root in Path(path).parents:
+                listing.replace(path, lost[path])
+        plan = Plan("", root, [], *(sorted(map(name, it)) for it in (outputs, logs)))
+        archive, listed = self._attach(listing, plan, is_checked)
+        single, bundle = self._bundle(inputs, root, FILES_MAX - len(copies) - 3, is_checked)
+        if bundle:
+            is_public = all(os.stat(it).st_mode & 0o044 == 0o044 for it in _parts_of(inputs, root))
+            (plan.archives if is_public else plan.inputs).append(name(bundle))
+            plan.temporary += [] if is_checked else [bundle]
+        plan.inputs += sorted(map(name, [*single, *copies.values()]))
+        if not is_checked:
+            plan.temporary.append(self._run.directory / f"side-files-{os.urandom(8).hex()}.tar")
+            plan.by_products = name(plan.temporary[-1])
         plan.task = self._task(
             job,
             self._private_arguments(job, is_checked),
             is_checked,
-            references=self._references(filter(os.path.isabs, files_read_by(members(job))), is_checked),
+            references=self._references(filter(os.path.isabs, files_read_by(members(job)))),
             directory=name(self._start),
             workdir=name(self._workdir),
             sources=name(archive),
             sources_base=name(self.sources.base),
+            listing=name(listed),
+            by_products=plan.by_products,
             bundle=bundle and name(bundle),
             aliases={name(copy): name(path) for path, copy in copies.items()},
             outputs=plan.outputs,
@@ -134,6 +159,64 @@ class Planner:
             plan.input_hashes = self._input_hashes(job)
         return plan
 
+    def save_side_files(self, job, plan: Plan, report: dict) -> list[str]:
+        """Return the names of the side files that are lost."""
+        directories = {str((plan.root / it).parent) for it in plan.outputs}
+        may_save = lambda path: os.path.dirname(path) in directories and path not in self.lineage.planned and not self.sources.could_run(Path(path))
+        return self._by_products.save(self._products_of(members(job)), plan.root, report, plan.by_products and plan.root / plan.by_products, may_save)
+
+    def _products_of(self, jobs: Iterable) -> list[str]:
+        return self.lineage.paths(it for job in jobs for it in job.products())
+
+    def _listing(self, root: Path, sent: set[Path], returned: set[Path], own: set[str], ancestors: set, is_checked: bool) -> Listing:
+        """List the files that exist whenever this job runs. Whether the others exist depends on the order of the jobs."""
+        planned = self.lineage.planned
+
+        def is_omitted_product(path: str) -> bool:
+            job = planned.get(path)
+            if job in ancestors:
+                return is_checked and path in self.lineage.paths(it for it in job.output if is_flagged(it, "temp"))
+            # An earlier job may have consulted a checkpoint without having its outputs as inputs.
+            return bool(job) and (is_checked or not job.is_checkpoint)
+
+        omitted = own | self._by_products.saved_with(it for it in self._by_products.products() if it in own or is_omitted_product(it))
+        parents = {str(it.parent) for it in sent | returned}
+        scope = Scope(
+            root=str(root),
+            trees=set(map(str, self.sources.origins)),
+            neighborhoods=parents | {str(it.parent) for it in self.sources.files},
+            hidden=self._hidden,
+            known=self.lineage.raw_inputs,
+            sent=set(map(str, sent | self.sources.files)),
+            parents=with_parents([*parents, *map(str, self.sources.origins), *(str(it.parent) for it in self.sources.files)]),
+            is_omitted=lambda path: path in omitted or (path in planned and is_omitted_product(path)),
+        )
+        listing = Listing(scope)
+        if is_checked:
+            # The receipt covers the listing, so it has neither the directories that other jobs create nor this run's own output.
+            kept = with_parents([*listing.files, *listing.links, *listing.closed]) | scope.parents
+            listing.directories -= with_parents(planned) - kept
+            for stream in "/dev/stdout", "/dev/stderr":
+                listing.files.pop(os.path.realpath(stream), None)
+        return listing
+
+    def _attach(self, listing: Listing, plan: Plan, is_checked: bool) -> tuple[Path, Path]:
+        """Add the sources and the listing to a plan, and return their paths on the worker. A receipt names one archive with both."""
+        encoded = json.dumps(listing.for_worker(has_times=not is_checked)).encode()
+        if is_checked:
+            archive, listed = self._run.copy_of(self.sources.archive), self.sources.base / _LISTING
+            member = tarfile.TarInfo(_LISTING)
+            member.size = len(encoded)
+            with tarfile.open(archive, "a") as packed:
+                packed.addfile(member, io.BytesIO(encoded))
+            archive = self._run.keep(archive, "sources")
+        else:
+            archive, listed = self.sources.archive, self._run.new_file(".json")
+            listed.write_bytes(encoded)
+            plan.temporary.append(listed)
+        plan.archives += [str(it.relative_to(plan.root)) for it in [archive, *plan.temporary]]
+        return archive, listed
+
     def _input_hashes(self, job) -> dict[str, str | None]:
         # A change of an `ancient` input must not invalidate the output.
         inputs = [it for member in members(job) for it in member.input]
@@ -141,10 +224,10 @@ class Planner:
         paths = [absolute(it, self._workdir) for it in files_read_by(members(job)) if it not in ignored]
         files = {Path(file) for it in paths for file in (files_below(it) if it.is_dir() else [it])}
         products = {absolute(it, self._workdir) for member in members(job) for it in member.products()}
-        return {os.path.relpath(it, self._workdir): fingerprint(it, True) for it in files if products.isdisjoint([it, *it.parents])}
+        return {os.path.relpath(it, self._workdir): fingerprint(it) for it in files if products.isdisjoint([it, *it.parents])}
 
-    def _references(self, paths: Iterable[str], is_checked: bool) -> dict[str, str | None]:
-        return {it: fingerprint(absolute(it, self._workdir), is_checked) for it in paths}
+    def _references(self, paths: Iterable[str]) -> dict[str, str | None]:
+        return {it: fingerprint(absolute(it, self._workdir), self._run.home / "hashes") for it in paths}
 
     def _bundle(self, inputs: set[Path], root: Path, limit: int, is_checked: bool) -> tuple[set[Path], Path | None]:
         """Return the inputs to upload individually, and an archive with the other inputs if there are more than `limit`."""
@@ -153,11 +236,11 @@ class Planner:
         if len(files) + len(directories) <= limit:
             return inputs, None
         files.sort(key=lambda it: (-it.stat().st_size, it))
-        descriptor, path = tempfile.mkstemp(".tar", "inputs-", self._run.directory)
-        with open(descriptor, "wb") as file, tarfile.open(fileobj=file, mode="w", dereference=True) as archive:
+        path = self._run.new_file(".tar")
+        with tarfile.open(path, "w", dereference=True) as archive:
             for it in [*directories, *files[limit:]]:
                 archive.add(it, str(it.relative_to(root)), recursive=False)
-        return set(files[:limit]), self._run.keep(Path(path)) if is_checked else Path(path)
+        return set(files[:limit]), self._run.keep(path, "inputs") if is_checked else path
 
     def _task(self, job, arguments: list[str], is_checked: bool, **place) -> str:
         precommand = self._workflow.spawned_job_args_factory.precommand(self._executor.common_settings)
@@ -268,10 +351,9 @@ def _without_options(words: list[str], is_unwanted: Callable[[str], bool]) -> li
     return kept
 
 
-def _unrelated(paths: set[Path], others: set[Path]) -> set[Path]:
-    """Return the paths that neither contain one of the others, nor lie within one."""
-    above = {parent for it in others for parent in it.parents}
-    return {it for it in paths - above if others.isdisjoint([it, *it.parents])}
+def _parts_of(inputs: set[Path], root: Path) -> set[str]:
+    """Return all files of the inputs, and their directories below the root."""
+    return with_parents(file for it in inputs for file in (files_below(it) if it.is_dir() else [str(it)])) - with_parents([str(root)])
 
 
 def _outermost(paths: set[Path]) -> set[Path]:

@@ -6,7 +6,6 @@ outputs that this run does not create, and the inputs that a checked rule could 
 
 import contextlib
 import glob
-import hashlib
 import json
 import os
 from collections.abc import Iterable
@@ -17,7 +16,8 @@ from snakemake_interface_common.exceptions import WorkflowError
 
 import bts
 
-from .comparison import files_below, fingerprint, members, status_of
+from .comparison import members
+from .hashes import digest, files_below, fingerprint, status_of
 from .plan import Plan
 from .resources import Check, check_of, check_of_rule
 from .run import Run
@@ -112,16 +112,16 @@ class Receipts:
         receipt, task = ((self._run.home / f"{index['receipt']}.{it}").read_text() for it in ("json", "task"))
         root = self._workdir / index["root"]
         attesters = {it: self._client.public_key_of(it) for it in check.attesters}
-        inputs = {name: digest for name, digest in index["inputs"].items() if (self._workdir / name).exists()}
+        inputs = {name: known for name, known in index["inputs"].items() if (self._workdir / name).exists()}
         queue = check.queue or self._queue
-        state = _digest([receipt, task, queue, attesters, check.agree, status_of(path), [status_of(self._workdir / it) for it in inputs]])
+        state = digest([receipt, task, queue, attesters, check.agree, status_of(path), [status_of(self._workdir / it) for it in inputs]])
         if index.get("verified") == state:
             return
         # `verify` takes a pattern.
         pattern = glob.escape(os.path.relpath(path, root))
         bts.verify(receipt, attesters=attesters, agree=check.agree, queue=queue, task=task, returns=[pattern], directory=root)
         # A worker could return an old output with new inputs.
-        if changed := next((name for name, digest in inputs.items() if fingerprint(self._workdir / name, True) != digest), None):
+        if changed := next((name for name, known in inputs.items() if fingerprint(self._workdir / name) != known), None):
             raise ValueError(f"its receipt is for a different version of {changed}")
         with contextlib.suppress(OSError):
             self._run.save(index_name, json.dumps(index | {"verified": state}))
@@ -135,7 +135,3 @@ class Receipts:
 def _inputs_of(job) -> list:
     """The old version of a file that a checked rule updates need not have a receipt."""
     return [it for it in job.input if not is_flagged(it, "before_update")]
-
-
-def _digest(value) -> str:
-    return hashlib.sha256(json.dumps(value).encode()).hexdigest()

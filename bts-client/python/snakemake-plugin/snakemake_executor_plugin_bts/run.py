@@ -2,6 +2,7 @@
 
 import contextlib
 import fcntl
+import hashlib
 import os
 import shutil
 import tempfile
@@ -18,6 +19,10 @@ class Run:
     def __init__(self) -> None:
         self.home = Path(".snakemake", "bts").absolute()
         self.home.mkdir(parents=True, exist_ok=True)
+        for archive in self.home.glob("receipts/sources-*.tar"):
+            with contextlib.suppress(OSError):
+                if archive.stat().st_mode & 0o077:
+                    archive.chmod(0o600)
         for marker in self.home.glob("run-*/running"):
             with contextlib.suppress(OSError), marker.open("a") as file:
                 fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -42,13 +47,22 @@ class Run:
             shutil.copy2(path, copy)
         return copy
 
-    def keep(self, archive: Path) -> Path:
-        """Return a copy that outlives the run, so that a receipt can name it. The name of an archive contains its hash."""
-        kept = self.home / "receipts" / archive.name
-        if not kept.exists():
-            kept.parent.mkdir(exist_ok=True)
-            self.copy_of(archive).replace(kept)
-        return kept
+    def new_file(self, suffix: str) -> Path:
+        """Create an empty file that only this user can read."""
+        descriptor, path = tempfile.mkstemp(suffix, dir=self.directory)
+        os.close(descriptor)
+        return Path(path)
+
+    def keep(self, archive: Path, kind: str) -> Path:
+        """Move an archive to where it outlives the run, so that a receipt can name it. Its name becomes its hash."""
+        with archive.open("rb") as file:
+            kept = self.home / "receipts" / f"{kind}-{hashlib.file_digest(file, 'sha256').hexdigest()[:16]}.tar"
+        kept.parent.mkdir(exist_ok=True)
+        # Replacing a file would disturb its upload for another job.
+        if kept.exists():
+            archive.unlink()
+            return kept
+        return archive.rename(kept)
 
     def save(self, name: str, text: str) -> str:
         """Write a file that outlives the run, and return its path for display."""

@@ -20,9 +20,8 @@ from snakemake_interface_executor_plugins.executors.base import AbstractExecutor
 
 from . import software
 from .comparison import difference, differing_reference, members, name_of
-from .job import EXCHANGE, NAMES_MAX
 from .patches import accept_job_arguments, around
-from .unnamed import UndeclaredFiles
+from .protocol import EXCHANGE
 
 # One of these programs must exist for each deployment method.
 _PROGRAMS = {"conda": ["conda"], "apptainer": ["apptainer", "singularity"]}
@@ -36,7 +35,7 @@ class Supervisor:
         self._exchange = os.fdopen(descriptor, "r+")
         self._expected = json.load(self._exchange)
         self._private = self._expected.get("private")
-        self._unnamed = self._private and UndeclaredFiles(self._private["workdir"], self._private["root"], self._private["returned"])
+        self._declared: dict[str, list[str]] = {"inputs": [], "products": []}
         self._timer: threading.Timer | None = None
         self._ending = threading.Lock()
         around(Workflow, "_build_dag")(self._compare_references)
@@ -56,15 +55,12 @@ class Supervisor:
                 self._end(1, declined=f"the job needs {method}, which is not on the PATH of this worker")
 
     def finish(self, status: int) -> NoReturn:
-        changed, dropped = self._unnamed.written() if self._unnamed and not status else ([], [])
-        if changed:
-            print(f"the job changed its input {', '.join(changed[:NAMES_MAX])}: copy the file first, or mark it with update()", file=sys.stderr)
-        self._end(int(bool(status or changed)), dropped=dropped[:NAMES_MAX])
+        self._end(status, **self._declared)
 
     def _compare_references(self, build_dag, workflow) -> None:
         build_dag(workflow)
         expected = self._expected
-        if path := differing_reference(list(workflow.dag.targetjobs), expected["references"], expected["own_directories"], expected["is_checked"]):
+        if path := differing_reference(list(workflow.dag.targetjobs), expected["references"], expected["own_directories"], expected["hashes"]):
             self._end(1, declined=f"the input {path} is missing on this worker, or differs from the submitter's file")
 
     def _begin_job(self, announce, executor, job) -> None:
@@ -75,7 +71,10 @@ class Supervisor:
                     "Probably the Snakefile reads files that no rule names as inputs. Send them with --bts-send. "
                     "If the Snakefile depends on the time, the host, a variable or randomness, pass these values with --config."
                 )
-            self._unnamed.note_start_of_job([it for it in member.input if not it.is_storage])
+            for kind, files in ("inputs", member.input), ("products", member.products()):
+                paths = (os.path.join(self._private["workdir"], it) for it in files if not it.is_storage)
+                self._declared[kind] += [os.path.relpath(it, self._private["root"]) for it in paths]
+            open(self._private["marker"], "a").close()
         # The time for building software does not count.
         if self._expected["runtime_minutes"] and not self._timer:
             self._timer = threading.Timer(60 * self._expected["runtime_minutes"], self._time_out, [job.name])

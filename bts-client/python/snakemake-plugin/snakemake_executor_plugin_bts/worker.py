@@ -7,7 +7,7 @@ import shutil
 import sys
 from pathlib import Path
 
-from .job import IN_SANDBOX
+from .protocol import IN_SANDBOX
 
 QUEUE = "snakemake"
 

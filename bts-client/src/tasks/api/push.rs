@@ -1,6 +1,7 @@
 //! Adds tasks to a queue.
 
 use std::borrow::Borrow;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,7 @@ pub struct Push {
     delay: Duration,
     after: Vec<Dependency>,
     sent: Vec<String>,
+    archives: Vec<PathBuf>,
     returned: Vec<(String, Need)>,
 }
 
@@ -130,6 +132,15 @@ impl Push {
     pub fn sending(mut self, name: impl Into<String>) -> Self {
         self.sent.push(name.into());
         self
+    }
+
+    /// Works like [`sending`](Self::sending), for a private file into which you have packed public
+    /// ones. Unlike other private input files, it does not make the outputs private.
+    #[must_use]
+    pub fn sending_archive(mut self, name: impl Into<String>) -> Self {
+        let name = name.into();
+        self.archives.push(name.as_str().into());
+        self.sending(name)
     }
 
     /// Declares this file or directory as an [output](Files#outputs) of the task, which the handle
@@ -229,10 +240,11 @@ impl<T: Serialize, R> Tasks<T, R> {
             }
             let with_files =
                 (!options.sent.is_empty() || !options.returned.is_empty()).then(|| {
-                    let files = self
+                    let mut files = self
                         .queue
                         .files
                         .with_names(&options.sent, &options.returned);
+                    files.archives.clone_from(&options.archives);
                     Box::new(self.clone().with_files(files))
                 });
             let tasks = with_files.as_deref().unwrap_or(self);

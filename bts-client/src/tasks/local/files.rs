@@ -41,6 +41,8 @@ pub(crate) const FAILED: &str = "failed";
 pub struct Files {
     pub(crate) directory: PathBuf,
     pub(crate) sent: Vec<TextTemplate>,
+    /// The sent files whose permissions do not restrict those of the outputs.
+    pub(crate) archives: Vec<PathBuf>,
     pub(super) returned: Vec<(TextTemplate, Need)>,
     pub(super) protected: Vec<PathBuf>,
     pub(crate) saving: Saving,

@@ -87,7 +87,9 @@ impl Queue {
                     Denied::ALL
                 }
             };
-            let all = brought.iter().flat_map(|list| &list.files).map(denied);
+            let all = brought.iter().flat_map(|list| &list.files);
+            let is_archive = |name: &FileName| files.archives.iter().any(|it| it == name.as_path());
+            let all = all.filter(|(name, _)| !is_archive(name)).map(denied);
             Ok(all.fold(Denied::default(), Denied::or))
         };
         Ok(self.on_disk(check).await?)
