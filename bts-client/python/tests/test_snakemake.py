@@ -99,10 +99,10 @@ def test_files_travel_as_soon_as_a_worker_lacks_the_directory(workflow):
             return expand(directory + "/{piece}", piece=sorted(glob_wildcards(directory + "/{piece,x.*}").piece))
         rule join:
             input: pieces
-            output: protected("result [1]"), "link"
+            output: protected("result [1]"), "sub/link"
             benchmark: "benchmark.tsv"
             log: "logs/join"
-            shell: "tac {input} >{output[0]:q}; ln -s {input[0]} {output[1]}; echo joined >{log}"
+            shell: "tac {input} >{output[0]:q}; ln -sr {input[0]} {output[1]}; echo joined >{log}"
         rule upper:
             input: "data/{sample}.txt"
             output: temp("upper/{sample}")
@@ -121,9 +121,10 @@ def test_files_travel_as_soon_as_a_worker_lacks_the_directory(workflow):
     others = {"settings.yaml": "prefix: prefix.txt", "prefix.txt": "hello", "tools/upper.sh": "tr a-z A-Z", "data/a.txt": "a\n", "data/b.txt": "b\n"}
     workflow.write({"Snakefile": snakefile, **others})
     assert "files are transferred from now on" in workflow.run("far")
-    assert [workflow.read(it) for it in ("result [1]", "link", "logs/join")] == ["A\nhello\nB\n", "hello\nA\n", "joined\n"]
+    assert [workflow.read(it) for it in ("result [1]", "sub/link", "logs/join")] == ["A\nhello\nB\n", "hello\nA\n", "joined\n"]
     assert workflow.read("benchmark.tsv").startswith("s\t")
     assert not (workflow.directory / "result [1]").stat().st_mode & 0o200
+    assert (workflow.directory / "sub/link").stat().st_mode == (workflow.directory / "Snakefile").stat().st_mode
     assert not any(map(os.path.exists, [workflow.directory / "all", workflow.directory / "upper/a"]))
     assert "Nothing to be done" in workflow.run("far")
 
@@ -225,6 +226,10 @@ def test_by_products_stay_with_their_output(workflow):
             input: "reads.bam"
             output: "lost"
             shell: "cat ledger sub/* >{output} || true"
+        rule local:
+            input: "reads.bam"
+            localrule: True
+            shell: "cat sub/file || true"
         if os.path.exists("local.inc") and config.get("include"):
             include: "local.inc"
         """
@@ -234,10 +239,11 @@ def test_by_products_stay_with_their_output(workflow):
     assert [workflow.read(it) for it in ("count", "reads.bam.bai", "mine", "ledger")] == ["reads\nindex\n", "index\n", "of the user", "old\n"]
     assert sorted(os.listdir(workflow.directory)) == [".snakemake", "Snakefile", "count", "ledger", "mine", "reads.bam", "reads.bam.bai"]
     assert "the job used ledger, sub/file, which" in workflow.run("far", "lost", "--config", "text=index", *PRIVATE, status=1)
+    assert "local may need sub/file" in workflow.run("far", "local", "--config", "text=index", *PRIVATE, status=1)
     workflow.run("far", "count", "--forceall", "--config", "text=new", *PRIVATE)
     assert workflow.read("count") == "reads\nnew\n"
     workflow.write({"reads.bam.bai": "edited"})
-    assert "the job used reads.bam.bai, which" in workflow.run("far", "count", "--forceall", "--config", "text=third", *PRIVATE, status=1)
+    assert "it wrote a new reads.bam.bai, but" in workflow.run("far", "count", "--forceall", "--config", "text=third", *PRIVATE, status=1)
     assert workflow.read("reads.bam.bai") == "edited"
 
 

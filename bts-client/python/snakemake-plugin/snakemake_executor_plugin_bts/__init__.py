@@ -13,7 +13,7 @@
 | `worker` | a worker | the command ``bts-snakemake-worker`` |
 | `job`, `spawned` | a worker | the program of each task, and the Snakemake that it starts |
 | `stand_ins`, `side_files` | a worker | find the undeclared files that a job reads, and those that it writes |
-| `protocol` | both | the constants of a task |
+| `protocol` | both | the constants of a task, and the stem of a file |
 | `comparison`, `hashes` | both | verifies that the worker evaluates a job as the submitter did, with the same inputs |
 | `software`, `patches` | both | builds environments once, and monkey-patches Snakemake |
 """

@@ -83,16 +83,14 @@ class ByProducts:
         self._directory.mkdir(exist_ok=True)
         for name, copy in self._unpack(archive, sizes) if archive and archive.exists() else []:
             path = str(root / name)
-            # A file that cannot be saved is lost, which fails only the jobs that read it.
-            with contextlib.suppress(OSError):
-                if path in previous:
-                    previous.remove(path)
-                    os.remove(path)
-                if not os.path.lexists(path) and not _is_code(path) and may_save(path):
-                    _copy_to_new(copy, path)
-                    states[name] = "saved"
-                elif filecmp.cmp(copy, path, shallow=False):
-                    states[name] = "same"
+            if path in previous:
+                previous.remove(path)
+                os.remove(path)
+            if not os.path.lexists(path) and not _is_code(path) and may_save(path):
+                _copy_to_new(copy, path)
+                states[name] = "saved"
+            elif os.path.isfile(path) and os.access(path, os.R_OK) and filecmp.cmp(copy, path, shallow=False):
+                states[name] = "same"
         for path in previous:
             os.remove(path)
         for old in self._records_of(products):

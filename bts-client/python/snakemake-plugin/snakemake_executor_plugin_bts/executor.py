@@ -128,6 +128,9 @@ class Executor(RealExecutor):
         @around(self.dag, "register_running")
         def verify_before_start(register, jobs) -> None:
             self._receipts.verify_inputs(jobs)
+            for member in (it for job in jobs if job.is_local for it in members(job)):
+                with self._planning:
+                    self._planner.check_local(member)
             register(jobs)
 
         self._receipts.verify_all()
@@ -266,7 +269,7 @@ class Executor(RealExecutor):
         with self._planning:
             lost = self._planner.save_side_files(job, plan, report)
         if lost:
-            self._warn_once(f"{job.name} changed {_listed(lost)} only on its worker: make them outputs or logs to keep them", f"lost {job.name}")
+            self._warn_once(f"{job.name} changed {_listed(lost)} only on its worker, because they are code, hidden, too large, yours, or not beside an output: declare them to keep them", f"lost {job.name}")
 
     async def _explain(self, job, handle: bts.aio.Handle, queue: str, is_checked: bool) -> None:
         pause = _QUIET_SECONDS

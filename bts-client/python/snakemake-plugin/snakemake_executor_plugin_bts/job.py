@@ -17,7 +17,7 @@ from threading import Thread
 # Importing the package would import Snakemake.
 sys.path.append(os.path.dirname(__file__))
 import side_files  # noqa: E402
-from protocol import EXCHANGE, FILES_MAX, IMPLICIT_CODE, IN_SANDBOX, LOGS_MARK, NAMES_MAX, UNSHARED, VERSION  # noqa: E402
+from protocol import EXCHANGE, FILES_MAX, IMPLICIT_CODE, IN_SANDBOX, LOGS_MARK, NAMES_MAX, UNSHARED, VERSION, stem_of  # noqa: E402
 from stand_ins import StandIns  # noqa: E402
 
 # A task keeps the last 96 KiB of its log, where an attester reports its logs and this many of its side files.
@@ -165,6 +165,10 @@ def create_stand_ins(listing: str) -> StandIns:
 
 def report_void_run(task: dict, stand_ins: StandIns) -> bool:
     if stand_ins.used:
+        # A program stops at the first of its indexes.
+        stems = {stem_of(it) for it in stand_ins.used}
+        if similar := {it for it in stand_ins.created if stem_of(it) in stems} - stand_ins.used:
+            print(f"this worker did not get {shown(task, similar)} either", file=sys.stderr)
         print(
             f"the job used {shown(task, stand_ins.used)}, which this worker did not get: declare each as an input of the rule, or pass it to "
             "--bts-send. If an earlier job writes one, declare it as an output of that job",
@@ -250,9 +254,12 @@ def replace_links(path: str) -> None:
     """Replace symbolic links by copies of their targets, which the submitter may not have."""
     if os.path.islink(path) and os.path.exists(path):
         target = os.path.realpath(path)
-        os.chmod(os.path.dirname(path) or ".", 0o700)
+        directory = os.path.dirname(path) or "."
+        os.chmod(directory, os.stat(directory).st_mode | 0o700)
         os.remove(path)
         (shutil.copytree if os.path.isdir(target) else shutil.copy2)(target, path)
+    elif os.path.islink(path):
+        sys.exit(f"the job cannot return {path}, which is a link to a missing file")
     elif os.path.isdir(path):
         for name in os.listdir(path):
             replace_links(os.path.join(path, name))

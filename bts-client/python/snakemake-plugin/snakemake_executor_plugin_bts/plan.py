@@ -25,7 +25,7 @@ from .hashes import files_below, fingerprint
 from .lineage import Lineage
 from .listing import Listing, Scope, with_parents
 from .patches import job_arguments
-from .protocol import FILES_MAX, VERSION
+from .protocol import FILES_MAX, VERSION, stem_of
 from .resources import number_of
 from .run import Run
 from .sources import Sources, absolute, common_directory, companions_of_environment
@@ -160,10 +160,26 @@ class Planner:
         return plan
 
     def save_side_files(self, job, plan: Plan, report: dict) -> list[str]:
-        """Return the names of the side files that are lost."""
+        """Return the names of the side files that are lost. Fail if an output would keep the index of an earlier run."""
         directories = {str((plan.root / it).parent) for it in plan.outputs}
         may_save = lambda path: os.path.dirname(path) in directories and path not in self.lineage.planned and not self.sources.could_run(Path(path))
-        return self._by_products.save(self._products_of(members(job)), plan.root, report, plan.by_products and plan.root / plan.by_products, may_save)
+        lost = self._by_products.save(self._products_of(members(job)), plan.root, report, plan.by_products and plan.root / plan.by_products, may_save)
+        stems = {stem_of(str(plan.root / it)) for it in plan.outputs}
+        is_stale = lambda path: stem_of(path) in stems and os.path.exists(path) and path not in self.lineage.planned and path not in self._by_products.all_saved()
+        if stale := [it for it in lost if is_stale(str(absolute(it, self._workdir)))]:
+            raise WorkflowError(f"it wrote a new {', '.join(stale)}, but BTS replaces no file of yours. Remove the old one, or declare it as an output.")
+        return lost
+
+    def check_local(self, job) -> None:
+        """Refuse a local job whose code names a lost file, or whose input has lost its index. Nothing observes what it opens."""
+        inputs = self.lineage.paths(job.input)
+        if job.is_norun or not self._by_products.products():
+            return
+        stems = set(map(stem_of, inputs))
+        for path in self._by_products.lost_by(self._products_of(self.lineage.ancestors(inputs))).keys() - self._products_of([job]):
+            if stem_of(path) in stems or Path(path) in self.sources.named_locally:
+                name = os.path.relpath(path, self._workdir)
+                raise WorkflowError(f"The local job {job.name} may need {name}, which an earlier job changed only on its worker. Declare it as an output of that job.")
 
     def _products_of(self, jobs: Iterable) -> list[str]:
         return self.lineage.paths(it for job in jobs for it in job.products())

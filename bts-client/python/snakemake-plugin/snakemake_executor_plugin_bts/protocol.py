@@ -1,4 +1,6 @@
-"""The constants that the submitter and the program of a task share."""
+"""What the submitter and the program of a task share."""
+
+import os
 
 VERSION = 3
 # The result of a worker that does not see the submitter's directory.
@@ -13,3 +15,9 @@ NAMES_MAX = 10
 FILES_MAX = 1000
 # Python, R or Snakemake runs files with these suffixes although no rule names them.
 IMPLICIT_CODE = ".py", ".pyc", ".so", ".Rprofile", ".Renviron", ".post-deploy.sh", ".pin.txt"
+
+
+def stem_of(path: str) -> str:
+    """Return a path without its suffixes. An index has the stem of its data."""
+    directory, name = os.path.split(path)
+    return os.path.join(directory, name[:1] + name[1:].partition(".")[0])

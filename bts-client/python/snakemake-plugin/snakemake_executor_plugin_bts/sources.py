@@ -71,9 +71,9 @@ class Sources:
         self._bytes_left = _ALL_BYTES_MAX
         self._names_of_code: set[str] = set()
         code.update(it for it in named if it.suffix.lower() in _CODE)
-        only_local = self._add_named_by(code)
+        self.named_locally = self._add_named_by(code)
         for path in self._scripts(script_directories):
-            if path not in only_local:
+            if path not in self.named_locally:
                 self._add(path)
         self.files.update([companion for it in self.files for companion in companions_of_environment(it)])
         self.archive = self._pack(archive)
