@@ -247,6 +247,20 @@ def test_by_products_stay_with_their_output(workflow):
     assert workflow.read("reads.bam.bai") == "edited"
 
 
+def test_common_log_is_not_kept_in_part(workflow):
+    snakefile = """
+        rule all:
+            input: "a", "b"
+            shell: "echo done >flag"
+        rule step:
+            output: "{name,[ab]}"
+            shell: "echo {output} | tee -a common.log >{output}"
+        """
+    workflow.write({"Snakefile": snakefile})
+    assert "changed common.log only on its worker" in workflow.run("far", *PRIVATE)
+    assert sorted(os.listdir(workflow.directory)) == [".snakemake", "Snakefile", "a", "b", "flag"]
+
+
 def test_only_remote_code_and_the_configuration_send_files(workflow):
     snakefile = """
         configfile: "config.yaml"
@@ -292,7 +306,7 @@ def test_text_of_a_worker_sends_no_file(tmp_path, workers):
             input: lambda _: open(checkpoints.choose.get().output[0]).read().split()[0]
             params: lambda _, input: open("stats.json").read().split() if os.path.exists("stats.json") else "<TBD>"
             output: "loot"
-            shell: "cat {params} link.txt >{output} || true"
+            shell: "cat {params[0]} link.txt >{output} || true"
         checkpoint choose:
             output: "./stats.json"
             shell: "echo Snakefile ../outside.txt ins''ide.txt large.db >{output}"
@@ -467,13 +481,14 @@ def test_failed_job_leaves_its_log_and_what_it_was_to_update(workflow):
             input: "../key"
             output: update("table")
             log: "logs/all"
-            shell: "cat {input} {output} >{log}; rm {output}; ls ../*.key || echo no key >&2; exit 69"
-        # secret.key
+            shell: "cat {input} {output} >{log}; rm {output}; echo no key >&2; exit 69"
+        open("secret.key") if config.get("sign") else None
         """
     workflow.write({"Snakefile": snakefile, "key": "new ", "below/table": "old", "secret.key": "-----BEGIN PRIVATE KEY-----"})
     errors = workflow.run("far", "--forceall", *PRIVATE, status=1)
     assert (workflow.read("below/logs/all"), workflow.read("below/table")) == ("new old", "old")
     (saved,) = (workflow.directory / "below").glob(".snakemake/bts/logs/all/*.log")
+    assert "secret.key" not in workflow.read("below/.snakemake/bts/sources.txt")
     assert "\nno key\n" in saved.read_text() and saved.name in errors
 
 

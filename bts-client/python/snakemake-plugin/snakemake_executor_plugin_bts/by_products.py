@@ -101,6 +101,16 @@ class ByProducts:
             self._write(Record(sorted(map(self._name, products)), time.time_ns(), files))
         return sorted(name for name, it in files.items() if it.state == "lost" and (it.size is not None or it.stamp))
 
+    def remove_outdated(self) -> None:
+        """Remove each by-product that a further job has changed differently, such as a common log. No job may be uploading it."""
+        current = list(self._current(self._records))
+        outdated = {path for path, it in current if it.state == "saved"} & {path for path, it in current if it.state == "lost"}
+        for record in self._records_of(self._records):
+            if changed := {name: SideFile("lost", it.size, None) for name, it in record.files.items() if self._path(name) in outdated}:
+                self._write(Record(record.products, record.time, record.files | changed))
+        for path in outdated:
+            os.remove(path)
+
     def _unpack(self, archive: Path, names: Collection[str]) -> Iterator[tuple[str, str]]:
         """Yield each name with a temporary copy. The archive is as private as the job's outputs."""
         allowed = archive.stat().st_mode & 0o666

@@ -102,11 +102,13 @@ class Executor(RealExecutor):
                 shutil.move(copy, path)
 
     def shutdown(self) -> None:
-        self._stop()
+        self.cancel()
         self._receipts.verify_all()
 
     def cancel(self) -> None:
         self._stop()
+        with self._planning:
+            self._planner.close()
 
     def _stop(self) -> None:
         """Closing the client removes all its tasks, which stops the running tasks."""

@@ -191,8 +191,8 @@ def collect_side_files(task: dict, stand_ins: StandIns, before: dict, declared: 
         return None
     sizes = {name: it and (os.path.getsize(name) if os.path.isfile(name) else 1) for name, it in changes.items() if name not in changed_inputs}
     if task["by_products"] and len(returned) < FILES_MAX:
-        directories = set(map(os.path.dirname, task["outputs"]))
-        wanted = (it for it in sizes if it in existed or os.path.dirname(it) in directories)
+        directories = {os.path.dirname(it) or "." for it in task["outputs"]} or {task["workdir"]}
+        wanted = (it for it in sizes if it in existed or (os.path.dirname(it) or ".") in directories)
         side_files.pack(task["by_products"], filter(stand_ins.is_true, wanted), sum(map(os.path.getsize, returned)))
     return sizes
 

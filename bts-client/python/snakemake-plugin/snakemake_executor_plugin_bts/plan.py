@@ -161,7 +161,7 @@ class Planner:
 
     def save_side_files(self, job, plan: Plan, report: dict) -> list[str]:
         """Return the names of the side files that are lost. Fail if an output would keep the index of an earlier run."""
-        directories = {str((plan.root / it).parent) for it in plan.outputs}
+        directories = {str((plan.root / it).parent) for it in plan.outputs} or {str(self._workdir)}
         may_save = lambda path: os.path.dirname(path) in directories and path not in self.lineage.planned and not self.sources.could_run(Path(path))
         lost = self._by_products.save(self._products_of(members(job)), plan.root, report, plan.by_products and plan.root / plan.by_products, may_save)
         stems = {stem_of(str(plan.root / it)) for it in plan.outputs}
@@ -182,7 +182,12 @@ class Planner:
                 raise WorkflowError(f"The local job {job.name} may need {name}, which an earlier job changed only on its worker. Declare it as an output of that job.")
 
     def _products_of(self, jobs: Iterable) -> list[str]:
-        return self.lineage.paths(it for job in jobs for it in job.products())
+        """A job without products gets a name for its side files."""
+        return self.lineage.paths(it for job in jobs for it in job.products() or [f".snakemake/{name_of(job)}"])
+
+    def close(self) -> None:
+        if "_by_products" in vars(self):
+            self._by_products.remove_outdated()
 
     def _listing(self, root: Path, sent: set[Path], returned: set[Path], own: set[str], ancestors: set, is_checked: bool) -> Listing:
         """List the files that exist whenever this job runs. Whether the others exist depends on the order of the jobs."""
@@ -196,6 +201,8 @@ class Planner:
             return bool(job) and (is_checked or not job.is_checkpoint)
 
         omitted = own | self._by_products.saved_with(it for it in self._by_products.products() if it in own or is_omitted_product(it))
+        # A job must not seem to fill the cache of `--cache`.
+        omitted.update(self.lineage.paths(filter(None, [os.environ.get("SNAKEMAKE_OUTPUT_CACHE")])))
         parents = {str(it.parent) for it in sent | returned}
         scope = Scope(
             root=str(root),

@@ -10,8 +10,8 @@ WRONG = "wrong result produced", "not produced", "expected error on execution"
 # docs/snakemake.md explains why these differ. Any other difference fails the check.
 EXPLAINED = {
     "shared": {"test_groupid_expand_local", "test_output_file_cache"},
-    # The last three expect a file that no rule names, which is discarded with a warning.
-    "private": {"test_groupid_expand_local", "test_priority", "test_profile_filename", "test_profile_none"},
+    # The jobs of the last append to a file that no rule names, which stays on their workers with a warning.
+    "private": {"test_groupid_expand_local", "test_priority"},
 }
 
 
