@@ -53,3 +53,25 @@ random_loopback() {
 isolated() {
     timeout --signal=KILL 1800 unshare --mount --net --pid --fork --kill-child --mount-proc "$@"
 }
+
+# Runs a command, and prints its name and its time.
+step() {
+    local name=$1
+    local TIMEFORMAT="== $name: %0R s, and %0U + %0S s of CPU time"
+    shift
+    printf '\n== %s: %s\n' "$name" "$*"
+    time "$@"
+}
+
+# The tests of the console, the packages and the alerts need programs besides Rust.
+install_tools() {
+    [[ -n "${CI:-}" && $EUID == 0 ]] && command -v apt-get >/dev/null || return 0
+    local packages=(chromium curl jq fonts-dejavu-core dpkg-dev iproute2 systemd procps shellcheck python3-venv python3-yaml prometheus postfix)
+    packages+=(e2fsprogs xfsprogs) # the power cuts
+    packages+=(bubblewrap make) # the sandbox, and what it builds
+    packages+=(nftables openssh-server openssl tinyproxy-bin) # the network of .ci/packages-hosts
+    packages+=('?name(^libpython3.*-testsuite$)') # the tests of CPython's executor
+    apt-get update -qq &&
+        DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-install-recommends --no-upgrade "${packages[@]}" >/dev/null ||
+        echo "cannot install ${packages[*]}"
+}

@@ -1,4 +1,4 @@
-# Runs `.ci/run`, `.ci/proof`, `.ci/semver` and `.ci/oldest-rust` for each change. As root, the first installs the programs that some tests need.
+# Runs `.ci/run`, `.ci/products`, `.ci/proof`, `.ci/semver` and `.ci/oldest-rust` for each change. As root, the first two install the programs that some tests need.
 name: CI
 
 on:
@@ -15,6 +15,9 @@ concurrency:
 
 jobs:
   run:
+    strategy:
+      matrix:
+        script: [run, products]
     runs-on: ubuntu-latest
     timeout-minutes: 45
     # Tests create network namespaces and small file systems.
@@ -28,7 +31,7 @@ jobs:
           fetch-depth: 0 # for the history of the fixtures
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup component add clippy rustfmt
-      - run: bash .ci/run
+      - run: bash .ci/${{ matrix.script }}
 
   proof:
     runs-on: ubuntu-latest
