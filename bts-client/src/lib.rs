@@ -121,6 +121,8 @@ pub use runtime::stream::ResultStream;
 #[cfg(feature = "seal")]
 pub use space::Sealed;
 pub use space::catalog::SpaceInfo;
+#[doc(hidden)]
+pub use space::claim::{dead_letters::is_letter, termination::is_wait_none};
 pub use space::{
     COMMIT_TUPLES_MAX, Claim, ClaimInfo, ClaimState, Delivery, Event, Mode, NewTuples, Plain,
     SIZE_LIMIT, Space, Streamed, TupleId, TupleInfo, Worker,

@@ -77,6 +77,7 @@ views! {
 
     /// The numbers of a job's tasks in each state.
     pub struct Job {
+        /// The name of another submitter's job begins with `CLIENT/`.
         name: String,
         #[serde(flatten)]
         tasks: Counts,
@@ -211,15 +212,21 @@ impl TaskInfo {
 
 impl From<&QueueInfo> for Queue {
     fn from(queue: &QueueInfo) -> Self {
-        let job = |(name, tasks): (&String, &StateCounts)| Job {
-            name: name.clone(),
-            tasks: tasks.into(),
-        };
+        let job = |(name, tasks): (&String, _)| Job::of(name, tasks);
         Self {
             name: queue.name.clone(),
             tasks: (&queue.tasks).into(),
             workers: queue.workers,
             jobs: queue.jobs.iter().map(job).collect(),
+        }
+    }
+}
+
+impl Job {
+    pub fn of(name: &str, tasks: &StateCounts) -> Self {
+        Self {
+            name: name.into(),
+            tasks: tasks.into(),
         }
     }
 }

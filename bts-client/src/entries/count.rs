@@ -13,6 +13,12 @@ use crate::error::Error;
 use crate::template::Template;
 
 impl Entries {
+    /// Returns the number of matches, as the replicas count them.
+    pub(crate) async fn total(&self, template: Template) -> Result<u64, Error> {
+        let groups = self.count(template, Vec::new()).await?.groups;
+        Ok(groups.iter().map(|(_, count)| count).sum())
+    }
+
     /// Returns the number of entries that
     /// [`list_including_partial`](Self::list_including_partial) would return.
     pub(crate) async fn count_listed(&self, template: Template) -> Result<u64, Error> {

@@ -85,6 +85,13 @@ pub(crate) async fn keys(entries: &Entries, prefix: &str) -> Result<Vec<KeyInfo>
     Ok(all)
 }
 
+#[cfg(feature = "tasks")]
+pub(crate) async fn count(entries: &Entries) -> Result<u64, Error> {
+    let with_value = template(KEY, "", Pattern::Exact(true.into()));
+    let keys = entries.unrestricted(entries.name.keys());
+    keys.total(with_value).await
+}
+
 pub(crate) async fn delete(entries: &Entries, prefix: &str) -> Result<Removal, Error> {
     let keys = entries.unrestricted(entries.name.keys()).even_if_sealed();
     let is_meant = |found: &FoundVersion| {

@@ -2,13 +2,18 @@
 
 use bts_core::ids::PublicKey;
 use bts_core::state::{Scope, State};
+use futures_util::stream;
 
 use super::{Mode, Space};
 use crate::entries::page::{Cursor, Order, Page};
 use crate::error::Error;
+use crate::large::Defect;
+use crate::large::reference::Reference;
+use crate::large::transfer::{DownloadError, Reader};
 use crate::runtime::calls;
-use crate::template::Query;
-use crate::tuple::Tuple;
+use crate::runtime::stream::ResultStream;
+use crate::template::{Query, Template};
+use crate::tuple::{Field, Tuple};
 
 /// An item of [`Space::page`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +29,42 @@ pub struct TupleInfo {
 }
 
 impl<M: Mode> Space<M> {
+    /// Works like [`count`](Self::count), but the replicas count, and may lag for a moment.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping the future has no effect.
+    #[doc(hidden)]
+    pub async fn count_quickly(&self, template: &Template) -> Result<u64, Error> {
+        calls::run(self.entries.total(self.encode_template(template)?)).await
+    }
+
+    /// Returns the size of a large value, if a field of a [raw](Self::raw) handle refers to one.
+    #[doc(hidden)]
+    pub fn size_of_large(&self, field: &Field) -> Option<u64> {
+        Reference::parse(field).map(|reference| reference.root.length)
+    }
+
+    /// Returns the bytes of the large value to which such a field refers.
+    #[doc(hidden)]
+    pub fn read_large(&self, field: &Field) -> Result<Option<ResultStream<Vec<u8>>>, Error> {
+        let Some(reference) = Reference::parse(field) else {
+            return Ok(None);
+        };
+        let next = move |mut reader: Reader| async move {
+            match reader.next().await {
+                Ok(block) => Ok(block.map(|block| (block, reader))),
+                Err(DownloadError::Failed(error)) => Err(error),
+                Err(DownloadError::Absent) => Err(Error::Unreadable {
+                    signer: reference.author,
+                    reason: Defect::Missing.to_string(),
+                }),
+            }
+        };
+        let reader = Reader::start(&self.entries, reference)?;
+        Ok(Some(ResultStream::new(stream::try_unfold(reader, next))))
+    }
+
     /// Returns a page of at most `limit` matching tuples, including claimed tuples. Pass no cursor
     /// for the first page. The order is arbitrary, but stable.
     ///

@@ -5,7 +5,7 @@ pub(crate) mod catalog;
 
 mod batch;
 mod browse;
-mod claim;
+pub(crate) mod claim;
 mod convert;
 mod encoding;
 mod keys;

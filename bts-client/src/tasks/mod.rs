@@ -80,6 +80,7 @@ pub use api::settings::Tasks;
 #[cfg(feature = "checked")]
 pub use checked::{Check, ReceiptError, Scope, Verified};
 pub use checked::{Receipt, Stance, Verdict, Vote};
+pub use inspect::contents::Contents;
 pub use inspect::counts::{QueueInfo, StateCounts};
 pub use inspect::found::Ended;
 pub use inspect::info::TaskInfo;

@@ -1,6 +1,8 @@
 //! Prints the plain syntax. Characters that could manipulate a terminal are escaped, because tuples
 //! may come from malicious clients.
 
+use bts_link::escape::quote;
+
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Tuple, type_name};
 
@@ -29,7 +31,7 @@ pub fn show_template(template: &Template) -> String {
         Pattern::Exact(value) => field(value),
         Pattern::Typed(field_type) => type_name(*field_type).into(),
         Pattern::Any => "_".into(),
-        Pattern::Prefix(prefix) => format!("{prefix:?}*"),
+        Pattern::Prefix(prefix) => quote(prefix) + "*",
     }))
 }
 
@@ -54,7 +56,7 @@ fn field(field: &Field) -> String {
             show_special_float(float).unwrap_or_else(|| format!("{float:?}"))
         }
         Field::Bool(value) => value.to_string(),
-        Field::Text(value) => format!("{value:?}"),
+        Field::Text(value) => quote(value),
         Field::Bytes(value) => format!("x\"{}\"", bts_link::hex(value)),
     }
 }

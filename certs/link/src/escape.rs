@@ -40,14 +40,40 @@ pub fn escape_json(json: &str) -> String {
 
 fn escape_with(text: &str, escaped: impl Fn(char) -> String) -> String {
     let mut shown = String::with_capacity(text.len());
+    let mut previous = ' ';
     for c in text.chars() {
-        if c.is_control() || is_format(c) {
+        if c.is_control() || (is_format(c) && !is_joiner_after(previous, c)) {
             shown.push_str(&escaped(c))
         } else {
             shown.push(c)
         }
+        previous = c;
     }
     shown
+}
+
+/// Returns a text in double quotes, with Rust's escapes. Keeps the combining marks and joiners that
+/// scripts such as Devanagari need.
+pub fn quote(text: &str) -> String {
+    let mut quoted = String::with_capacity(text.len() + 2);
+    quoted.push('"');
+    let mut previous = ' ';
+    for c in text.chars() {
+        let is_visible = !c.is_ascii() && !c.is_control() && !c.is_whitespace() && !is_format(c);
+        if c == '\'' || is_joiner_after(previous, c) || (is_visible && !previous.is_ascii()) {
+            quoted.push(c);
+        } else {
+            quoted.extend(c.escape_debug());
+        }
+        previous = c;
+    }
+    quoted + "\""
+}
+
+/// Persian and Indic scripts spell words with the zero-width joiner and non-joiner. They reorder
+/// nothing.
+fn is_joiner_after(previous: char, c: char) -> bool {
+    matches!(c, '\u{200c}' | '\u{200d}') && !previous.is_ascii() && !is_format(previous)
 }
 
 /// Returns whether Unicode calls this a format character, or a separator of lines or paragraphs
@@ -98,14 +124,23 @@ mod tests {
         );
     }
 
-    /// `show_tuple` writes text as Rust's `Debug` does, which must escape at least the same
-    /// characters.
     #[test]
     fn escape_finds_nothing_in_quoted_text() {
         let all = (0..=0x10_ffff).filter_map(char::from_u32);
         for c in all.filter(|c| c.is_control() || is_format(*c)) {
-            let quoted = format!("{:?}", format!("a{c}"));
+            let quoted = quote(&format!("a{c}é{c}"));
             assert_eq!(escape(&quoted), quoted);
         }
+    }
+
+    #[test]
+    fn hindi_and_persian_have_no_escapes() {
+        for text in ["हिन्दी क्\u{200d}ष", "می\u{200c}خواهم", "it's"] {
+            assert_eq!(
+                [escape(text), quote(text)],
+                [text.into(), format!("\"{text}\"")]
+            );
+        }
+        assert_eq!(quote("a\u{200c}\u{200c}"), r#""a\u{200c}\u{200c}""#);
     }
 }

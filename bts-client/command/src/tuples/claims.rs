@@ -10,6 +10,7 @@ use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::output::table::table;
+use crate::tasks::json::with;
 use crate::tasks::terminal::{duration, last_line};
 use crate::value::without_middle;
 
@@ -121,12 +122,16 @@ fn list(client: &Client, mut claims: Vec<ClaimInfo>, output: &Output) -> Result<
 }
 
 fn claim_json(client: &Client, claim: &ClaimInfo) -> Value {
-    let mut shown = json!({
+    let described = json!({
         "tuple": tuple_values(&claim.tuple),
-        "state": claim.state.name(),
         "holder": authors::json(client, claim.holder),
     });
-    match &claim.state {
+    with(described, state_json(&claim.state))
+}
+
+pub(crate) fn state_json(state: &ClaimState) -> Value {
+    let mut shown = json!({ "state": state.name() });
+    match state {
         ClaimState::Held { age, deliveries } => {
             shown["age"] = age.map(|age| age.as_secs_f64()).into();
             shown["deliveries"] = (*deliveries).into();

@@ -2,7 +2,7 @@
 
 mod args;
 mod claim;
-mod claims;
+pub(crate) mod claims;
 pub(crate) mod dump;
 pub(crate) mod load;
 mod program;

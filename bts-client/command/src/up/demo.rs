@@ -71,6 +71,7 @@ pub(super) struct DemoCounts {
     lost: u64,
     /// Results that the producer has taken for a task that was no longer outstanding.
     duplicated: u64,
+    search: queens::Progress,
     /// The reason why the producer has stopped.
     error: Option<String>,
 }
@@ -126,7 +127,8 @@ impl Producer {
             let Err(error) = tokio::try_join!(
                 produce(&ordinary, &sender),
                 produce_checked(&checked),
-                queens::repeat(&search),
+                queens::repeat(&search, |progress| sender
+                    .send_modify(|counter| counter.search = progress)),
             );
             sender.send_modify(|counter| counter.error = Some(error.to_string()));
         });

@@ -120,15 +120,26 @@ impl<'a> Playground<'a> {
         }
     }
 
-    pub(super) async fn stop(mut self) {
+    pub(super) async fn stop(&mut self) {
         let processes = (0..REPLICAS).filter_map(|index| self.replicas.remove(index));
         join_all(processes.map(async |mut process| process.stop(STOP_TIMEOUT).await)).await;
+    }
+
+    /// All replicas stop together, because each keeps the evidence against the others in memory.
+    async fn repair(&mut self) -> Result<(), Failure> {
+        self.stop().await;
+        self.liar = None;
+        for index in 0..REPLICAS {
+            self.replicas.restart(index, program::replica())?;
+        }
+        Ok(())
     }
 
     async fn on_button(&mut self, button: Button) -> Result<(), Failure> {
         let refused = |why| Err(Failure::new(Exit::Refused, why));
         let (index, lies) = match button {
             Button::StartDemo => return self.start_demo(),
+            Button::Repair => return self.repair().await,
             Button::KillWorker => {
                 let Some(worker) = self
                     .workers

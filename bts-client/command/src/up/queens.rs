@@ -1,17 +1,37 @@
-//! The demo's search on tuples, which counts the solutions of the six queens puzzle.
+//! The demo's search on tuples, which counts the solutions of the seven queens puzzle.
 //!
 //! A tuple `("board", "24")` has one digit for the column of each placed queen. A worker claims a
 //! board, and commits the boards with one more queen. The count is exact although workers are killed.
 
 use std::time::Duration;
 
-use bts_client::{Error, Space, template};
+use bts_client::{Error, Field, Space, template};
+use serde::Serialize;
 use tokio::time::sleep;
 
 pub(super) const SPACE: &str = "queens";
-const QUEENS: u8 = 6;
+const QUEENS: u8 = 7;
+/// The published number of solutions (OEIS A000170).
+const SOLUTIONS: u64 = 40;
 /// How long a worker holds each claim, so that people can see the claim in the console.
-const CLAIM_TIME: Duration = Duration::from_millis(700);
+const CLAIM_TIME: Duration = Duration::from_millis(500);
+const PROGRESS_EVERY: Duration = Duration::from_secs(1);
+
+/// What the console shows of the searches.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(super) struct Progress {
+    queens: u8,
+    known: u64,
+    /// The boards of a whole search, and those that the current one has expanded.
+    boards: u64,
+    expanded: u64,
+    /// The solutions of the current search so far.
+    found: u64,
+    /// The finished searches, and those whose count was not the known one.
+    finished: u64,
+    wrong: u64,
+    last_count: Option<u64>,
+}
 
 /// Expands boards until an error occurs.
 pub(super) async fn work(space: &Space) -> Result<!, Error> {
@@ -30,23 +50,83 @@ async fn expand(space: &Space, claim_time: Duration) -> Result<!, Error> {
 }
 
 /// Starts one search after the other, and stores the number of solutions in a key.
-pub(super) async fn repeat(space: &Space) -> Result<!, Error> {
+pub(super) async fn repeat(space: &Space, show: impl Fn(Progress)) -> Result<!, Error> {
+    let mut progress = Progress {
+        queens: QUEENS,
+        known: SOLUTIONS,
+        boards: boards_from(""),
+        ..Progress::default()
+    };
+    show(progress);
     // The search of an earlier demo may be unfinished.
-    space.wait_none(template!["board", ?String]).await?;
+    while space
+        .page(template!["board", ?String], None, 1)
+        .await?
+        .items
+        .len()
+        == 1
+    {
+        space.break_claims(template!["board", ?String]).await?;
+        space.remove_all(template!["board", ?String]).await?;
+        sleep(CLAIM_TIME).await;
+    }
     loop {
-        let count = search(space).await?;
+        start(space).await?;
+        let count = tokio::select! {
+            count = finish(space) => count?,
+            Err(error) = follow(space, progress, &show) => return Err(error),
+        };
+        progress.finished += 1;
+        progress.wrong += u64::from(count != SOLUTIONS);
+        progress.last_count = Some(count);
+        show(progress);
         space.key("queens/solutions").set(count).await?;
         space.counter("queens/searches").add(1).await?;
     }
 }
 
-/// Lets the workers run one search, and returns the number of solutions.
-async fn search(space: &Space) -> Result<u64, Error> {
-    let solutions = template!["solution", ?String];
-    space.remove_all(&solutions).await?;
-    space.out(("board", "")).await?;
+/// Shows the progress of the current search, again and again.
+async fn follow(
+    space: &Space,
+    mut progress: Progress,
+    show: impl Fn(Progress),
+) -> Result<!, Error> {
+    loop {
+        let pending = space
+            .page(template!["board", ?String], None, usize::MAX)
+            .await?;
+        let left = pending
+            .items
+            .iter()
+            .map(|listed| match listed.tuple.fields() {
+                [_, Field::Text(board)] => boards_from(board),
+                _ => 0,
+            });
+        progress.expanded = progress
+            .boards
+            .saturating_sub(left.fold(0, u64::saturating_add));
+        progress.found = space.count(template!["solution", ?String]).await?;
+        show(progress);
+        sleep(PROGRESS_EVERY).await;
+    }
+}
+
+/// Returns how many boards the workers must expand because of this one.
+fn boards_from(board: &str) -> u64 {
+    let children = children_of(board).into_iter();
+    let boards = children.filter(|(kind, _)| *kind == "board");
+    1 + boards.map(|(_, child)| boards_from(&child)).sum::<u64>()
+}
+
+async fn start(space: &Space) -> Result<(), Error> {
+    space.remove_all(template!["solution", ?String]).await?;
+    space.out(("board", "")).await.map(drop)
+}
+
+/// Waits until the workers have expanded all boards, and returns the number of solutions.
+async fn finish(space: &Space) -> Result<u64, Error> {
     space.wait_none(template!["board", ?String]).await?;
-    space.count(&solutions).await
+    space.count(template!["solution", ?String]).await
 }
 
 /// Returns the tuples of the boards that have one more queen, in the next row.
@@ -68,7 +148,7 @@ mod tests {
 
     /// The worker has another client key, so the solutions are not the searcher's own tuples.
     #[tokio::test]
-    async fn each_search_counts_four_solutions() -> Result<(), Box<dyn std::error::Error>> {
+    async fn each_search_counts_the_known_solutions() -> Result<(), Box<dyn std::error::Error>> {
         let cluster = bts_cluster::Cluster::start(1, &["searcher", "worker"])?;
         let searcher = cluster.client("searcher").await?;
         let worker = cluster.client("worker").await?;
@@ -77,8 +157,9 @@ mod tests {
             worker.space(SPACE)?,
         );
         for _ in 0..2 {
+            start(&searched).await?;
             tokio::select! {
-                count = search(&searched) => assert_eq!(count?, 4),
+                count = finish(&searched) => assert_eq!(count?, SOLUTIONS),
                 Err(error) = expand(&expanded, Duration::ZERO) => return Err(error.into()),
             }
         }

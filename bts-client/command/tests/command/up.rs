@@ -69,6 +69,8 @@ fn up_console_needs_its_token_and_has_buttons_only_for_its_own_cluster() {
     let (up, stop) = (Running::start(home.path(), &["up"]), r#"{"stop":0}"#);
     for path in [
         "GET /download",
+        "GET /field",
+        "POST /break",
         "GET /events",
         "GET /queues",
         "GET /evidence.txt",
@@ -90,9 +92,9 @@ fn up_console_needs_its_token_and_has_buttons_only_for_its_own_cluster() {
     succeeds(home.path(), &["out", "(1, 2)"]);
     let tuples = format!("GET /tuples?space=default&token={}", console.token);
     let answer = std::io::read_to_string(console.request(&tuples, "")).expect("text");
-    assert!(answer.contains("(1, 2)"), "{answer}");
+    assert!(answer.contains(r#""template":"(_, _)""#), "{answer}");
     console.wait_for("overview", |overview| overview["answered"] == 4);
-    console.wait_for("spaces", |spaces| spaces["shown"][0]["tuples"] == 1);
+    console.wait_for("spaces", |spaces| spaces["shown"][0]["name"] == "default");
 
     // Without a quorum, the console must not claim that the space is empty.
     assert_eq!(

@@ -155,7 +155,9 @@ impl<M: Mode> Space<M> {
     }
 }
 
-fn is_letter(tuple: &Tuple) -> bool {
+/// Returns whether a tuple is a dead letter. Its last two fields are then the marker and the reason.
+#[doc(hidden)]
+pub fn is_letter(tuple: &Tuple) -> bool {
     matches!(tuple.fields(), [.., Field::Text(marker), Field::Text(_)] if marker == MARKER)
 }
 

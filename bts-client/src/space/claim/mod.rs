@@ -17,13 +17,13 @@
 //! | `inspect.rs` | lists and breaks claims |
 
 mod acquire;
-mod dead_letters;
+pub(crate) mod dead_letters;
 mod foreign_seals;
 mod held;
 mod holder;
 mod inspect;
 mod staging;
-mod termination;
+pub(crate) mod termination;
 
 use std::time::Duration;
 

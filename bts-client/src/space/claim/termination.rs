@@ -5,6 +5,7 @@ use std::future::pending;
 use std::pin::pin;
 use std::time::Duration;
 
+use bts_core::ids::{PublicKey, Seq, Session, VersionId};
 use bts_core::message::FoundVersion;
 use bts_core::state::{Scope, State};
 use bts_core::template::Origin;
@@ -21,6 +22,15 @@ use crate::template::{Query, Template};
 const POLL_DELAY_MIN: Duration = Duration::from_millis(40);
 /// The maximum time between two polls, if the watch reports nothing.
 const POLL_DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// No client has this key.
+const NOBODY: PublicKey = PublicKey([0; 32]);
+
+/// Returns whether a waiter in a status report is a [`Space::wait_none`].
+#[doc(hidden)]
+pub fn is_wait_none(template: &Template) -> bool {
+    matches!(&template.origin, Origin::Entry(entry) if *entry.origin() == NOBODY)
+}
 
 impl<M: Mode> Space<M> {
     /// Termination detection: waits until no tuple that this client may read matches. A claimed
@@ -44,7 +54,24 @@ impl<M: Mode> Space<M> {
     ///
     /// Dropping the future has no effect.
     pub async fn wait_none<Q: Query>(&self, query: Q) -> Result<(), Error> {
-        calls::run(self.await_completion(query.template())).await
+        let template = query.template();
+        tokio::select! {
+            biased;
+            ended = calls::run(self.await_completion(template.clone())) => ended,
+            never = Box::pin(CallState::begin().scope(self.announce(&template))) => never,
+        }
+    }
+
+    /// Lets the status reports of the replicas show a long wait, as a read that nothing can match.
+    async fn announce(&self, template: &Template) -> ! {
+        self.entries.shared.sleep(POLL_DELAY_MAX).await;
+        if let Ok(stored) = self.encode_template(template) {
+            let nothing = VersionId::written(self.entries.name.clone(), NOBODY, Session(0), Seq(0));
+            let stored = stored.with_origin(Origin::Entry(Box::new(nothing)));
+            let entries = self.entries.with_timeout(Timeout::Never);
+            let _ = entries.find(stored.with_scope(Scope::Pending), true).await;
+        }
+        pending().await
     }
 
     pub(in crate::space) async fn await_completion(&self, template: Template) -> Result<(), Error> {

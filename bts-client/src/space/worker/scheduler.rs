@@ -256,7 +256,7 @@ impl<M: Mode> Scheduler<M> {
         let earlier = ready.held.deliveries - 1;
         if earlier > self.settings.attempts {
             let reason = format!(
-                "none of {earlier} deliveries ended with a commit, so the tuple probably crashes its workers"
+                "none of {earlier} deliveries ended with a commit, because their workers died, or their claims were broken"
             );
             return self.end(ready.held, Ran::Returned(Outcome::GiveUp(reason)));
         }

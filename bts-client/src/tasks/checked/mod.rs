@@ -33,7 +33,7 @@ pub(crate) mod entry;
 mod lists;
 mod push;
 mod receipt;
-mod record;
+pub(crate) mod record;
 mod runs;
 mod tally;
 mod verdict;

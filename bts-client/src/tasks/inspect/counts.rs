@@ -6,6 +6,7 @@ use bts_core::ids::PublicKey;
 use bts_core::message::FoundVersion;
 use bts_core::template::Origin;
 
+use super::jobs::checked_by_submitter;
 use crate::error::Error;
 use crate::runtime::calls;
 use crate::space::Space;
@@ -36,7 +37,8 @@ pub struct QueueInfo {
     pub workers: u64,
     /// The counts of all tasks. A checked task counts once.
     pub tasks: StateCounts,
-    /// The task counts of each [job](crate::tasks::Tasks::map_job).
+    /// The task counts of each [job](crate::tasks::Tasks::map_job). The name of another submitter's
+    /// job begins with `CLIENT/`.
     pub jobs: BTreeMap<String, StateCounts>,
     /// The number of [checked](crate::tasks::Tasks::checked) tasks in which an attester delivered a
     /// different result, as far as the submitters have seen.
@@ -141,7 +143,13 @@ impl Census {
             }
         };
         let tasks = tuple::template([(Position::Kind, TASK.into())]);
-        let by = [Position::Queue, Position::State, Position::Group].map(|position| position as u8);
+        let by = [
+            Position::Queue,
+            Position::State,
+            Position::Group,
+            Position::Submitter,
+        ]
+        .map(|position| position as u8);
         let (ordinary, checked, workers) = tokio::try_join!(
             count(tasks, &by, verify_ordinary),
             count(entry::template([]), &entry::COUNTED_BY, verify_checked),
@@ -154,6 +162,21 @@ impl Census {
             |(fields, _): &(Vec<Field>, u64)| fields.last() == Some(&Agreement::Open.into());
         census.has_open = checked.iter().any(is_open);
         census.add_tasks(&ordinary, &mut skipped);
+        for (fields, number) in &ordinary {
+            if let Some(Field::Bytes(key)) = fields.last()
+                && let Ok(key) = key[..].try_into()
+            {
+                census.add_job(space, PublicKey(key), fields, *number);
+            }
+        }
+        let is_in_job =
+            |group: &&(Vec<Field>, u64)| parse_group(&group.0).is_some_and(|it| it.2.is_some());
+        let in_jobs = checked.iter().filter(is_in_job).map(|group| group.1).sum();
+        for (submitter, groups) in Box::pin(checked_by_submitter(entries, in_jobs)).await? {
+            for (fields, number) in groups {
+                census.add_job(space, submitter, &fields, number);
+            }
+        }
         for (fields, number) in workers {
             match &fields[..] {
                 [Field::Text(name)] if check_queue(name).is_ok() => {
@@ -167,7 +190,7 @@ impl Census {
 
     fn add_tasks(&mut self, groups: &Groups, skipped: &mut Skipped) {
         for (fields, number) in groups {
-            let Some((name, state, job)) = parse_group(fields) else {
+            let Some((name, state, _)) = parse_group(fields) else {
                 skipped.add_unseen(*number);
                 continue;
             };
@@ -176,9 +199,13 @@ impl Census {
             if fields.get(3) == Some(&Agreement::Differed.into()) {
                 queue.differed += number;
             }
-            if let Some(job) = job {
-                queue.jobs.entry(job.into()).or_default().0[state as usize] += number;
-            }
+        }
+    }
+
+    fn add_job(&mut self, space: &Space, submitter: PublicKey, fields: &[Field], number: u64) {
+        if let Some((name, state, Some(job))) = parse_group(fields) {
+            let job = Queue::new(space, name).qualify(submitter, job);
+            self.queue(name).jobs.entry(job).or_default().0[state as usize] += number;
         }
     }
 

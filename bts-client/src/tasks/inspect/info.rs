@@ -12,7 +12,8 @@ use crate::tasks::checked::{DISPUTED, Tally, Verdict};
 use crate::tasks::record::bundle::Bundle;
 use crate::tasks::record::parts::Layout;
 use crate::tasks::record::{
-    CANCELLED, FailureReason, Form, Group, PLACES_PER_MS, Priority, Task, TaskState, Terms, batch,
+    CANCELLED, FailureReason, Form, Group, PLACES_PER_MS, Priority, Status, Task, TaskState, Terms,
+    batch,
 };
 use crate::tasks::store::latch::Dependencies;
 use crate::tasks::store::presence::describe_worker;
@@ -68,6 +69,9 @@ pub struct TaskInfo {
     pub ended: Option<SystemTime>,
     /// How long the latest attempt took, or has taken so far.
     pub duration: Option<Duration>,
+    /// Whether a running task may still wait for a slot of its worker. The worker reports the start
+    /// with its next renewal, which corrects `started` and `duration`.
+    pub is_prefetched: bool,
     /// The errors of the last ten attempts, oldest first.
     pub errors: Vec<String>,
     /// What the latest attempt [reported](crate::tasks::Attempt::report), or why a worker declined
@@ -148,6 +152,7 @@ fn of_ordinary(queue: &Queue, stored: Stored) -> TaskInfo {
         started: history.started.map(time),
         ended: history.ended.map(time),
         duration: duration_ms.map(Duration::from_millis),
+        is_prefetched: matches!(task.status, Status::Running(claim) if !claim.counts),
         errors: history.errors.clone(),
         report: history.report.clone(),
         after: unfinished_dependencies(queue, task),
@@ -203,6 +208,7 @@ fn new(id: &str, terms: &Terms, submitter: PublicKey, place: u64) -> TaskInfo {
         started: None,
         ended: None,
         duration: None,
+        is_prefetched: false,
         errors: Vec::new(),
         report: String::new(),
         after: Vec::new(),

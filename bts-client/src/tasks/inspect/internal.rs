@@ -18,23 +18,27 @@ use crate::tuple::Field;
 #[cfg(feature = "admin")]
 use crate::tuple::Tuple;
 
+/// The first field and the number of fields of each kind of internal tuple.
+pub(super) const KINDS: [(&str, usize); 13] = [
+    (TASK, FIELDS),
+    (RUN, FIELDS),
+    (PROPOSAL, FIELDS),
+    (CHARGE, FIELDS),
+    (READ, FIELDS),
+    (checked::CHECKED, checked::FIELDS),
+    (checked::PROPOSAL, checked::FIELDS),
+    (BINDING, binding::FIELDS),
+    (LATCH, latch::FIELDS),
+    (WORKER, presence::FIELDS),
+    (JOB_LIST, job_list::FIELDS),
+    (LOG, log::FIELDS),
+    (HEARTBEAT, HEARTBEAT_FIELDS),
+];
+
 /// Returns whether tuples with this first field and this number of fields are internal to task
 /// queues. A program that displays a space can hide internal tuples.
 pub fn is_internal(first: &Field, fields: usize) -> bool {
-    let Field::Text(kind) = first else {
-        return false;
-    };
-    match kind.as_str() {
-        TASK | RUN | PROPOSAL | CHARGE | READ => fields == FIELDS,
-        checked::CHECKED | checked::PROPOSAL => fields == checked::FIELDS,
-        BINDING => fields == binding::FIELDS,
-        LATCH => fields == latch::FIELDS,
-        WORKER => fields == presence::FIELDS,
-        JOB_LIST => fields == job_list::FIELDS,
-        LOG => fields == log::FIELDS,
-        HEARTBEAT => fields == HEARTBEAT_FIELDS,
-        _ => false,
-    }
+    matches!(first, Field::Text(kind) if KINDS.contains(&(kind.as_str(), fields)))
 }
 
 /// Returns the queue and the id in a tuple that looks like a task or one of its runs. Nothing is

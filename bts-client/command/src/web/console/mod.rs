@@ -4,20 +4,24 @@
 //! Other users and web pages can reach loopback too, so every request for data must contain a random
 //! token. The files of the page need none, so that an address without the token can be reloaded.
 
-mod browse;
+mod claims;
 mod history;
+mod keys;
 mod overview;
 mod payloads;
 mod queues;
 mod spaces;
 mod tasks;
 mod text;
+mod tuples;
+mod values;
+mod walks;
 
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::{self, FromRequestParts, Query, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
@@ -28,6 +32,7 @@ use axum::routing::{get, post};
 use bts_client::tasks::{Handle, Tasks};
 use bts_client::text::ParseError;
 use bts_client::{Client, Cursor, Error, ErrorKind, Field, Space};
+use bts_core::ids::SpaceName;
 use futures_util::{Stream, StreamExt, stream};
 use serde::Deserialize;
 use serde_json::Value;
@@ -40,10 +45,12 @@ use history::History;
 use overview::Overview;
 use payloads::Side;
 use spaces::Spaces;
+use values::attachment;
+use walks::Walks;
 
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// The path, the media type and the text of each file of the page.
-const FILES: [(&str, &str, &str); 8] = [
+const FILES: [(&str, &str, &str); 10] = [
     (
         "/",
         "text/html; charset=utf-8",
@@ -56,6 +63,8 @@ const FILES: [(&str, &str, &str); 8] = [
     ("/queue.js", SCRIPT, include_str!("page/queue.js")),
     ("/task.js", SCRIPT, include_str!("page/task.js")),
     ("/browse.js", SCRIPT, include_str!("page/browse.js")),
+    ("/claims.js", SCRIPT, include_str!("page/claims.js")),
+    ("/timeline.js", SCRIPT, include_str!("page/timeline.js")),
 ];
 /// The page runs only its own files, and contacts only the console. So text from the cluster cannot
 /// become code.
@@ -97,6 +106,8 @@ pub(crate) enum Button {
     Stop(u32),
     Start(u32),
     Lie(u32),
+    /// Restarts all replicas as honest ones, and forgets the evidence.
+    Repair,
     StartDemo,
     KillWorker,
     WorkerLies(bool),
@@ -109,6 +120,9 @@ struct Site {
     overview: watch::Receiver<Overview>,
     spaces: watch::Receiver<Spaces>,
     history: Mutex<History>,
+    walks: Walks,
+    /// Set when `bts up` has replaced the replicas that lied.
+    is_repaired: AtomicBool,
     controls: Option<Controls>,
 }
 
@@ -133,12 +147,17 @@ struct Parameters {
     /// The index of a value or a file to download.
     value: usize,
     file: Option<usize>,
+    /// The [digest](tuples::digest) of a tuple.
+    tuple: String,
+    /// Whether the page wants a value as text to show, instead of a file.
+    shown: bool,
 }
 
 /// A request with its parameters.
 struct Request {
     site: Arc<Site>,
     given: Parameters,
+    arrived: SystemTime,
 }
 
 /// The status and the text of an error.
@@ -182,10 +201,12 @@ impl Console {
             overview,
             spaces: spaces.clone(),
             history: Mutex::default(),
+            walks: Walks::default(),
+            is_repaired: AtomicBool::new(false),
             controls,
         });
         tokio::select! {
-            error = overview::keep_current(&client, sender) => error.into(),
+            error = overview::keep_current(&client, sender, &site.is_repaired) => error.into(),
             never = spaces::keep_current(&client, spaces_sender) => never,
             never = history::keep_current(&client, spaces, &site.history) => never,
             never = self.listener.serve(routes(site.clone())) => never,
@@ -206,8 +227,14 @@ fn routes(site: Arc<Site>) -> Router {
         .route("/receipt.json", get(tasks::receipt))
         .route("/previews", get(payloads::previews))
         .route("/download", get(payloads::download))
-        .route("/tuples", get(browse::tuples))
-        .route("/keys", get(browse::keys))
+        .route("/contents", get(spaces::contents))
+        .route("/tuples", get(tuples::page))
+        .route("/field", get(tuples::download))
+        .route("/claims", get(claims::all))
+        .route("/break", post(claims::break_one))
+        .route("/retry-dead", post(claims::retry))
+        .route("/keys", get(keys::page))
+        .route("/key", get(keys::download))
         .route("/evidence.txt", get(evidence))
         .route("/press", post(press))
         .route_layer(middleware::from_fn_with_state(site.clone(), guard));
@@ -225,14 +252,26 @@ impl FromRequestParts<Arc<Site>> for Request {
     async fn from_request_parts(parts: &mut Parts, site: &Arc<Site>) -> Result<Self, Refusal> {
         let Query(given) = Query::try_from_uri(&parts.uri).map_err(Refusal::bad_request)?;
         let site = Arc::clone(site);
-        Ok(Self { site, given })
+        Ok(Self {
+            site,
+            given,
+            arrived: SystemTime::now(),
+        })
     }
 }
 
 impl Request {
     fn space(&self) -> Result<Space, Error> {
-        let space = self.site.client.space(&self.given.space)?;
-        Ok(space.with_timeout(TIMEOUT))
+        readable_space(&self.site.client, &self.given.space)
+    }
+
+    /// Returns whether the client may replace the tuples of the space.
+    fn may_change(&self) -> bool {
+        let cluster = self.site.client.cluster();
+        let policy = cluster.configuration().policy();
+        let me = self.site.client.public_key();
+        SpaceName::new(&self.given.space)
+            .is_ok_and(|name| policy.may_take(&me, &name, None) && policy.may_insert(&me, &name))
     }
 
     fn queue(&self) -> Result<Tasks<Field, Field>, Error> {
@@ -247,6 +286,23 @@ impl Request {
         let given = Some(&self.given.cursor).filter(|cursor| !cursor.is_empty());
         given.map(|cursor| cursor.parse()).transpose()
     }
+}
+
+/// Fails without a request if the client may not read the space, because refused requests alert the
+/// operators.
+fn readable_space(client: &Client, name: &str) -> Result<Space, Error> {
+    let space = client.space(name)?.with_timeout(TIMEOUT);
+    let cluster = client.cluster();
+    let policy = cluster.configuration().policy();
+    let me = client.public_key();
+    if !policy.admits(&me) {
+        return Err(Error::Excluded);
+    }
+    if SpaceName::new(name).is_ok_and(|name| !policy.may_read(&me, &name, None)) {
+        let reason = "this client may not read this space".into();
+        return Err(Error::Refused { reason });
+    }
+    Ok(space)
 }
 
 impl Refusal {
@@ -283,7 +339,11 @@ impl IntoResponse for Refusal {
 }
 
 /// Refuses requests without the token.
-async fn guard(Request { site, given }: Request, request: extract::Request, next: Next) -> Answer {
+async fn guard(
+    Request { site, given, .. }: Request,
+    request: extract::Request,
+    next: Next,
+) -> Answer {
     if !loopback::is_token(&given.token, &site.token) {
         let why = "The token is wrong or missing. Open the whole address that bts has printed. It changes at each start.";
         return Err(Refusal(StatusCode::FORBIDDEN, why.into()));
@@ -304,12 +364,13 @@ async fn add_security_headers(response: Response) -> impl IntoResponse {
 
 /// Sends the events `overview`, `spaces` and `controls`. Each contains a whole state, so the page
 /// can miss any of them.
-async fn events(Request { site, given }: Request) -> Response {
+async fn events(Request { site, given, .. }: Request) -> Response {
     let event =
         |name| move |state: Value| Ok::<_, !>(Event::default().event(name).data(state.to_string()));
     let overviews = changes(site.overview.clone()).map(|overview| overview.shown);
+    let client = site.client.clone();
     let spaces = changes(site.spaces.clone())
-        .map(move |spaces| spaces::show(&spaces, &given.space, &given.search));
+        .map(move |spaces| spaces::show(&client, &spaces, &given.space, &given.search));
     let controls = site
         .controls
         .as_ref()
@@ -332,17 +393,8 @@ fn answer(value: Value) -> Answer {
     Ok((media_type, value.to_string()).into_response())
 }
 
-/// Returns a download. Another client may have chosen the name, so only harmless characters stay.
-fn attachment(name: &str, body: impl Into<Body>) -> Response {
-    let is_harmless =
-        |character: char| character.is_ascii_alphanumeric() || ".-".contains(character);
-    let name = name.replace(|character| !is_harmless(character), "_");
-    let disposition = format!("attachment; filename=\"{name}\"");
-    let headers = [
-        (header::CONTENT_TYPE, "application/octet-stream"),
-        (header::CONTENT_DISPOSITION, disposition.as_str()),
-    ];
-    (headers, body.into()).into_response()
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn unix_seconds(time: SystemTime) -> f64 {
@@ -365,10 +417,13 @@ async fn press(State(site): State<Arc<Site>>, body: String) -> Result<(), Refusa
     let (sender, answer) = oneshot::channel();
     // If `bts up` is ending, sending fails and drops `sender`, so `answer` fails too.
     let _ = controls.pressed.send((button, sender)).await;
-    answer
+    let answer = answer
         .await
-        .unwrap_or_else(|_| Err("The cluster is stopping.".into()))
-        .map_err(refused)
+        .unwrap_or_else(|_| Err("The cluster is stopping.".into()));
+    if answer.is_ok() && matches!(button, Button::Repair) {
+        site.is_repaired.store(true, Ordering::Relaxed);
+    }
+    answer.map_err(refused)
 }
 
 /// Returns a stream of the current value and of later ones. A slow reader skips values.

@@ -6,12 +6,13 @@
 //! about itself cannot be verified.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bts_client::evidence::VerifiedEvidence;
 use bts_client::tasks::is_internal_template;
 use bts_client::text::{escape, show_template};
-use bts_client::{Client, Error, PublicKey, ReplicaStatus};
+use bts_client::{Client, Error, LinkState, PublicKey, ReplicaStatus, is_wait_none};
 use bts_core::counters;
 use bts_core::message::{ReportedWaiter, StatusReport};
 use bts_core::quorum::{ClusterSize, reached_by};
@@ -46,10 +47,17 @@ struct Charts {
 }
 
 /// Publishes an overview every second, until the client fails.
-pub(super) async fn keep_current(client: &Client, published: watch::Sender<Overview>) -> Error {
+pub(super) async fn keep_current(
+    client: &Client,
+    published: watch::Sender<Overview>,
+    is_repaired: &AtomicBool,
+) -> Error {
     let (mut charts, mut proofs) = (BTreeMap::new(), Vec::new());
     loop {
         let began = Instant::now();
+        if is_repaired.swap(false, Ordering::Relaxed) {
+            proofs.clear();
+        }
         let replicas = match client.inspect(REPORT_TIMEOUT).await {
             Ok(replicas) => replicas,
             Err(error) => return error,
@@ -107,10 +115,16 @@ fn overview(
         })
     };
     let show_blocked = |(blocked, count): (ReportedWaiter, u64)| {
+        let operation = match &blocked.template {
+            _ if blocked.is_take => "in",
+            Some(template) if is_wait_none(template) => "wait-none",
+            _ => "rd",
+        };
         json!({
             "client": short_name(client, blocked.client.key),
-            "operation": if blocked.is_take { "in" } else { "rd" },
-            "space": escape(blocked.space.as_str()),
+            "operation": operation,
+            "space": blocked.space.as_str(),
+            "label": escape(blocked.space.as_str()),
             "template": blocked.template.as_ref().map(show_template),
             "count": count,
         })
@@ -118,6 +132,7 @@ fn overview(
     let show_proof = |proof: &VerifiedEvidence| json!({ "text": proof.to_string(), "signatures": proof.signatures().map(|signature| hex(&signature)) });
     let shown = json!({
         "client": short_name(client, client.public_key()),
+        "refusal": refusal(client, replicas),
         "faults": size.faults(),
         "quorum": size.quorum(),
         "answered": reports.len(),
@@ -132,6 +147,24 @@ fn overview(
         shown,
         proofs: proofs.to_vec(),
     }
+}
+
+/// Returns why the cluster does not serve this client, unless only faulty replicas may say so.
+fn refusal(client: &Client, replicas: &[ReplicaStatus]) -> Option<String> {
+    let cluster = client.cluster();
+    let configuration = cluster.configuration();
+    if !configuration.policy().admits(&client.public_key()) {
+        return Some("The operators have removed this client from the cluster.".into());
+    }
+    let mut reasons = replicas.iter().filter_map(|replica| match &replica.link {
+        LinkState::RefusesUs(reason) => Some(reason),
+        _ => None,
+    });
+    let reason = reasons.nth(configuration.size().faults())?;
+    Some(format!(
+        "The replicas refuse this client, which the operators may have removed: {}",
+        escape(reason)
+    ))
 }
 
 impl Charts {
@@ -180,7 +213,8 @@ fn blocked(size: ClusterSize, reports: &[&StatusReport]) -> BTreeMap<ReportedWai
 }
 
 fn is_of_a_queue(waiter: &ReportedWaiter) -> bool {
-    waiter.template.as_ref().is_some_and(is_internal_template)
+    let template = waiter.template.as_ref();
+    template.is_some_and(|template| !is_wait_none(template) && is_internal_template(template))
 }
 
 /// Combines the counts that each replica reports. Leaves out the items whose agreed count is 0.

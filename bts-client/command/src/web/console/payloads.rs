@@ -6,15 +6,14 @@ use bts_client::{Error, Field};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::text::{LINES_CHARS_MAX, shorten, shorten_lines};
-use super::{Answer, Refusal, Request, answer, attachment};
-use crate::value;
+use super::text::{shorten, shorten_lines};
+use super::values::{self, attachment};
+use super::{Answer, Refusal, Request, answer};
 
 /// The console reads a larger value only for a download.
 const PREVIEW_BYTES_MAX: u64 = 8 << 20;
-/// A preview has this many values of a batch, and this many bytes of a binary value.
+/// A preview has this many values of a batch.
 const VALUES_MAX: usize = 50;
-const BINARY_BYTES_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -48,16 +47,12 @@ pub(super) async fn download(request: Request) -> Answer {
         return Ok(attachment(name, Body::from_stream(file.read()?)));
     }
     let value = payload.values.drain(..).nth(given.value);
-    let bytes = match value.ok_or_else(missing)? {
-        Ok(Field::Text(text)) | Err(text) => text.into_bytes(),
-        Ok(Field::Bytes(bytes)) => bytes,
-        Ok(other) => value::show(&other).into_bytes(),
-    };
+    let value = value.ok_or_else(missing)?.unwrap_or_else(Field::Text);
     let name = match given.side {
         Side::Input => "input",
         Side::Output => "result",
     };
-    Ok(attachment(name, bytes))
+    Ok(values::whole(name, value, given.shown))
 }
 
 async fn read(task: &Handle<Field>, side: Side) -> Result<Option<Payload>, Error> {
@@ -81,29 +76,25 @@ async fn preview(task: &Handle<Field>, side: Side) -> Result<Value, Error> {
         "values": values.collect::<Value>(),
         "more": payload.values.len().saturating_sub(VALUES_MAX),
         "files": files.collect::<Value>(),
+        "are_files_gone": are_files_gone(&payload).await?,
     }))
 }
 
-/// Returns the text of a value. `bytes` is its length if the text is cut or hexadecimal.
-fn preview_value(value: &Result<Field, String>) -> Value {
-    match value {
-        Err(error) => json!({ "text": shorten_lines(error), "is_error": true }),
-        Ok(Field::Text(text)) => preview_bytes(text.as_bytes()),
-        Ok(Field::Bytes(bytes)) => preview_bytes(bytes),
-        Ok(other) => preview_bytes(value::show(other).as_bytes()),
+/// A job deletes all files of a task together, once its submitter has saved them.
+async fn are_files_gone(payload: &Payload) -> Result<bool, Error> {
+    let filled = payload.files.iter().filter(|file| file.bytes > 0);
+    let Some(smallest) = filled.min_by_key(|file| file.bytes) else {
+        return Ok(false);
+    };
+    match smallest.read()?.next().await {
+        Some(Err(Error::Unreadable { .. })) => Ok(true),
+        first => first.transpose().map(|_| false),
     }
 }
 
-fn preview_bytes(bytes: &[u8]) -> Value {
-    if let Ok(text) = str::from_utf8(bytes)
-        && !text.contains('\0')
-    {
-        let is_cut = text.chars().nth(LINES_CHARS_MAX).is_some();
-        return json!({ "text": shorten_lines(text), "bytes": is_cut.then_some(text.len()) });
+fn preview_value(value: &Result<Field, String>) -> Value {
+    match value {
+        Err(error) => json!({ "text": shorten_lines(error), "is_error": true }),
+        Ok(field) => values::preview(field),
     }
-    let mut head = bts_link::hex(&bytes[..bytes.len().min(BINARY_BYTES_MAX)]);
-    if bytes.len() > BINARY_BYTES_MAX {
-        head.push('…');
-    }
-    json!({ "text": head, "bytes": bytes.len(), "is_binary": true })
 }

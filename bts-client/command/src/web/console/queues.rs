@@ -3,20 +3,19 @@
 
 use std::time::SystemTime;
 
-use bts_client::tasks::{QueueInfo, TaskFilter, TaskState, WorkerInfo};
+use bts_client::tasks::{QueueInfo, StateCounts, TaskFilter, TaskState, WorkerInfo};
 use bts_client::views;
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::history::{self, Series};
-use super::tasks::summary;
+use super::history::{self, JOBS_MAX, Sample, Subject};
+use super::tasks::{path_of, summary};
 use super::text::{shorten, shorten_lines};
 use super::{Answer, Request, answer, unix_seconds};
 use crate::tasks::json::with;
 
-/// The page gets at most this many queues, jobs of a queue, and workers.
+/// The page gets at most this many queues and workers.
 const QUEUES_MAX: usize = 100;
-const JOBS_MAX: usize = 100;
 const WORKERS_MAX: usize = 1000;
 /// The number of tasks in each state that the timeline and the latest failures come from.
 const RECENT: [(TaskState, usize); 4] = [
@@ -36,7 +35,8 @@ pub(super) async fn all(request: Request) -> Answer {
     }))
 }
 
-/// Answers with the numbers, the history, the workers and the latest tasks of one queue.
+/// Answers with the numbers, the history, the workers and the latest tasks of one queue. The
+/// history and the estimate are those of a job, if the request names one.
 pub(super) async fn one(request: Request) -> Answer {
     let (space, queue) = (request.space()?, request.queue()?);
     let (info, workers) = tokio::try_join!(queue.info(), space.workers())?;
@@ -55,7 +55,31 @@ pub(super) async fn one(request: Request) -> Answer {
     let workers = workers.iter().filter(|worker| worker.queue == info.name);
     let pending_reasons = pending_reasons.iter().map(ToString::to_string);
     let mut shown = counts(&request, &info);
-    shown["history"] = json!(series(&request, &info).until(&info));
+    let own = format!(
+        "{}/",
+        path_of(&request.site.client, request.site.client.public_key())
+    );
+    let job = request
+        .given
+        .job
+        .strip_prefix(&own)
+        .unwrap_or(&request.given.job);
+    let (subject, tasks) = match job {
+        "" => (Subject::Queue(info.name.clone()), info.tasks),
+        _ => (
+            Subject::Job(info.name.clone(), job.into()),
+            info.jobs.get(job).copied().unwrap_or_default(),
+        ),
+    };
+    let (history, ends_in) = progress(&request, subject, &tasks);
+    shown["history"] = json!(history);
+    shown["ends_in"] = ends_in.into();
+    shown["job"] = json!(views::Job::of(job, &tasks));
+    shown["own_prefix"] = own.into();
+    let mut failed = recent
+        .clone()
+        .filter(|task| task.state == TaskState::Failed);
+    shown["may_retry"] = failed.any(|task| queue.may_change(task)).into();
     shown["now"] = unix_seconds(SystemTime::now()).into();
     shown["pending_reasons"] = pending_reasons
         .map(|pending_reason| shorten_lines(&pending_reason))
@@ -73,7 +97,7 @@ pub(super) async fn retry_failed(request: Request) -> Answer {
 }
 
 fn counts(request: &Request, queue: &QueueInfo) -> Value {
-    let estimate = series(request, queue).seconds_for(queue.tasks.unfinished());
+    let (_, estimate) = progress(request, Subject::Queue(queue.name.clone()), &queue.tasks);
     let described = json!({
         "label": shorten(&queue.name),
         "differed": queue.differed,
@@ -85,8 +109,22 @@ fn counts(request: &Request, queue: &QueueInfo) -> Value {
     with(described, view)
 }
 
-fn series(request: &Request, queue: &QueueInfo) -> Series {
-    history::record(&request.site.history, &request.given.space, queue)
+/// Returns the history of these tasks, and the seconds until they have finished.
+fn progress(
+    request: &Request,
+    subject: Subject,
+    tasks: &StateCounts,
+) -> (Vec<Sample>, Option<f64>) {
+    let series = history::record(
+        &request.site.history,
+        &request.given.space,
+        subject,
+        Sample::of(request.arrived, tasks),
+    );
+    // The rate of other tasks says nothing about a delay or a chain of dependencies.
+    let are_ready = tasks.count(TaskState::Scheduled) + tasks.count(TaskState::Blocked) == 0;
+    let estimate = series.seconds_left().filter(|_| are_ready);
+    (series.samples, estimate)
 }
 
 fn worker(worker: &WorkerInfo) -> Value {

@@ -8,8 +8,9 @@ use bts_client::{Client, Error, Field, PublicKey};
 use futures_util::TryStreamExt;
 use serde_json::{Value, json};
 
-use super::text::{escape_lines, shorten, shorten_lines};
-use super::{Answer, PAGE_ITEMS, Refusal, Request, answer, attachment, unix_seconds};
+use super::text::{escape_log, shorten, shorten_lines};
+use super::values::attachment;
+use super::{Answer, PAGE_ITEMS, Refusal, Request, answer, unix_seconds};
 use crate::authors::short_name;
 use crate::tasks::show::hashes;
 use crate::value;
@@ -18,8 +19,8 @@ use crate::value;
 const DEPENDENCIES_MAX: usize = 200;
 /// No index covers the names of tasks, so a search by name scans. One request reads this many pages
 /// of this many tasks at most.
-const SCAN_PAGES_MAX: usize = 20;
-const SCAN_PAGE_ITEMS: usize = 250;
+pub(super) const SCAN_PAGES_MAX: usize = 20;
+pub(super) const SCAN_PAGE_ITEMS: usize = 250;
 
 /// Answers with one page of the tasks that the filters select.
 pub(super) async fn page(request: Request) -> Answer {
@@ -30,9 +31,18 @@ pub(super) async fn page(request: Request) -> Answer {
         client.public_key_of(&name).ok_or_else(unknown)
     };
     let mut filter = TaskFilter::in_state(TaskState::named(&given.state));
-    filter.submitter = chosen(&given.submitter).map(submitter).transpose()?;
-    filter.job = chosen(&given.job);
-    filter.id_prefix = chosen(&given.search);
+    // An id or a job may begin with `CLIENT/`.
+    let mut named = chosen(&given.submitter);
+    let mut without_client = |text: &str| match text.split_once('/') {
+        Some((client, rest)) => {
+            named = chosen(client);
+            chosen(rest)
+        }
+        None => chosen(text),
+    };
+    filter.job = without_client(&given.job);
+    filter.id_prefix = without_client(&given.search);
+    filter.submitter = named.map(submitter).transpose()?;
     let queue = request.queue()?;
     let name = given.name.trim().to_lowercase();
     let (pages, limit) = match name.as_str() {
@@ -41,6 +51,15 @@ pub(super) async fn page(request: Request) -> Answer {
     };
     let has_name =
         |task: &&TaskInfo| name.is_empty() || name_of(task).to_lowercase().contains(&name);
+    if filter.state.is_none() {
+        let (tasks, next) = request
+            .site
+            .walks
+            .page(&request, &filter, &|task| has_name(&task))
+            .await?;
+        let tasks = tasks.iter().map(|task| summary(client, task));
+        return answer(json!({ "tasks": tasks.collect::<Value>(), "next": next }));
+    }
     let mut tasks = Vec::new();
     let mut next = request.cursor()?;
     for _ in 0..pages {
@@ -131,6 +150,7 @@ pub(super) async fn receipt(request: Request) -> Answer {
 pub(super) fn summary(client: &Client, task: &TaskInfo) -> Value {
     let id = task.id.rsplit('/').next();
     let worker = task.describe_worker(|key| short_name(client, key));
+    let has_begun = !task.is_prefetched;
     let age = |time: SystemTime| unix_seconds(SystemTime::now()) - unix_seconds(time);
     json!({
         "id": id,
@@ -144,9 +164,9 @@ pub(super) fn summary(client: &Client, task: &TaskInfo) -> Value {
         "worker": worker.as_deref().map(shorten),
         "author": task.author.map(|key| short_name(client, key)),
         "pushed": unix_seconds(task.pushed),
-        "started": task.started.map(unix_seconds),
+        "started": task.started.filter(|_| has_begun).map(unix_seconds),
         "ended": task.ended.map(unix_seconds),
-        "duration": task.duration.map(|duration| duration.as_secs_f64()),
+        "duration": task.duration.filter(|_| has_begun).map(|duration| duration.as_secs_f64()),
         "due_in": task.due.map(|due| (-age(due)).max(0.0)),
         "error": task.errors.last().map(|error| shorten_lines(error)),
         "report": shorten_lines(&task.report),
@@ -155,7 +175,7 @@ pub(super) fn summary(client: &Client, task: &TaskInfo) -> Value {
 }
 
 /// Returns the text that names a client in the path of a task. Each console can resolve the text.
-fn path_of(client: &Client, key: PublicKey) -> String {
+pub(super) fn path_of(client: &Client, key: PublicKey) -> String {
     client.name_of(key).unwrap_or_else(|| key.to_string())
 }
 
@@ -201,7 +221,7 @@ async fn logs(client: &Client, handle: &Handle<Field>) -> Result<Value, Error> {
         json!({
             "worker": shorten(&short_name(client, parts[0].worker)),
             "attempt": parts[0].attempt,
-            "text": escape_lines(&String::from_utf8_lossy(&bytes)),
+            "text": escape_log(&String::from_utf8_lossy(&bytes)),
         })
     };
     let attempts =

@@ -1,6 +1,6 @@
 //! Shortens text from the cluster, and escapes the characters that could mislead a reader.
 
-use bts_client::text::escape;
+use bts_client::text::{escape, escape_lines};
 
 use crate::value::without_middle;
 
@@ -15,13 +15,12 @@ pub(super) fn shorten(text: &str) -> String {
 
 /// Returns a text with its line breaks.
 pub(super) fn shorten_lines(text: &str) -> String {
-    escape_lines(&without_middle(text.trim_end(), LINES_CHARS_MAX))
+    escape_log(&without_middle(text.trim_end(), LINES_CHARS_MAX))
 }
 
-/// Returns a whole text with its line breaks.
-pub(super) fn escape_lines(text: &str) -> String {
-    let text = text.replace('\t', "    ");
-    text.lines().map(escape).collect::<Vec<_>>().join("\n")
+/// Returns the whole output of a program, whose lines may end with CRLF.
+pub(super) fn escape_log(text: &str) -> String {
+    escape_lines(&text.replace("\r\n", "\n"))
 }
 
 #[cfg(test)]

@@ -652,7 +652,7 @@ components:
     Job:
       type: "object"
       properties:
-        name: {"type":"string"}
+        name: {"type":"string","description":"The name of another submitter's job begins with `CLIENT/`."}
         blocked: {"type":"integer","minimum":0}
         scheduled: {"type":"integer","minimum":0}
         waiting: {"type":"integer","minimum":0}

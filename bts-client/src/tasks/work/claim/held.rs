@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::prepare::RecordContext;
 use super::take::Taken;
-use crate::access::millis;
+use crate::access::{millis, now_ms};
 use crate::error::{Error, ErrorKind, Unusable};
 use crate::large::{self, Attached, Upload, transfer};
 use crate::runtime::clock::uptime;
@@ -109,6 +109,7 @@ impl Held {
                 () = self.worker.until_stopping(), if last.activity != Activity::Stopping => {}
             }
             last = self.renewal();
+            self.note_start().await;
             match self.apply(&Event::Renew(last.clone())).await {
                 Ok(()) => {}
                 // The final step of the claim won the race against this renewal.
@@ -128,6 +129,16 @@ impl Held {
             _ if self.execution.has_started() => Activity::Running,
             _ => Activity::Waiting,
         })
+    }
+
+    /// Lets the next step store when the task began to run, which may be long after its claim.
+    async fn note_start(&self) {
+        if self.execution.has_started()
+            && let State::Holding(latest) = &mut *self.state.lock().await
+        {
+            let started = now_ms().saturating_sub(millis(self.execution.elapsed()));
+            latest.task.history.started = Some(started);
+        }
     }
 
     async fn has_ended(&self) -> bool {
@@ -184,6 +195,7 @@ impl Held {
                 Err(error) => tracing::warn!(%error, "cannot keep the output of a failed task"),
             }
         }
+        self.note_start().await;
         self.apply(&event(failure)).await?;
         Ok(Worked {
             failed: 1,

@@ -1,6 +1,7 @@
 // The state of the cluster: its health, its replicas, evidence of lies, and the controls of `bts up`.
 
-import { $, action, bytes, h, notice, number, plural, table, update } from "./common.js";
+import { templatePath, templateText } from "./claims.js";
+import { $, action, bytes, h, line, notice, number, plural, table, update } from "./common.js";
 
 // The help text and the format of each chart of a replica.
 const CHARTS = {
@@ -10,6 +11,8 @@ const CHARTS = {
   disk: ["Size of its store", bytes],
   memory: ["Resident memory of its process", bytes],
 };
+
+const MEANINGS = { in: " to take or claim it", rd: " to read it", "wait-none": " until no such tuple is free or claimed" };
 
 let overview = null, controls = null;
 
@@ -57,30 +60,33 @@ export function showHealth(text, tone) {
 }
 
 // Warns if more replicas are faulty than the cluster tolerates. Returns whether that is so.
-function showAlarm({ replicas, answered, quorum, faults }) {
+function showAlarm({ replicas, answered, quorum, faults, refusal }) {
   function fault({ name, state, data, lied }) {
     if (data == null && state !== "paused") return `${name}: ${state}`;
     if (lied) return `${name}: caught lying`;
     return controls?.replicas.find(it => it.name === name)?.lies && `${name}: told to lie`;
   }
-  const faulty = replicas.map(fault).filter(Boolean), isOver = faulty.length > faults;
+  const faulty = replicas.map(fault).filter(Boolean), isOver = faulty.length > faults && !refusal;
   const effect = answered < quorum ? "Tasks wait, and the queues and tuples below are not current."
     : "Its guarantees do not hold, and the queues and tuples below may be wrong.";
-  update($("alarm"), isOver &&
-    `${faulty.length} of ${replicas.length} replicas are faulty or unreachable (${faulty.join(", ")}), but the cluster tolerates only ${faults}. ${effect}`);
-  $("alarm").hidden = !isOver;
-  document.body.classList.toggle("no-quorum", answered < quorum);
+  const remedy = controls ? ["Operators would now repair or replace them. ", button("Restart all replicas as honest ones", "repair")]
+    : replicas.some(it => it.lied) && "Operators must replace the replicas that lied.";
+  update($("alarm"), refusal, isOver && [
+    `${faulty.length} of ${replicas.length} replicas are faulty or unreachable (${faulty.join(", ")}), but the cluster tolerates only ${faults}. ${effect} `, remedy]);
+  $("alarm").hidden = !isOver && !refusal;
+  document.body.classList.toggle("no-quorum", answered < quorum || !!refusal);
   return isOver;
 }
 
 export function showOverview(latest) {
   overview = latest;
-  const { replicas, answered, quorum, faults, pause, lastPause, problems, blocked, evidence, client } = overview;
+  const { replicas, answered, quorum, faults, pause, lastPause, problems, blocked, evidence, client, refusal } = overview;
   const liars = replicas.filter(it => it.lied).map(it => it.name);
   const answer = `${answered} of ${replicas.length} replicas answer` + (liars.length ? `, ${liars.join(" and ")} caught lying` : "")
     + (lastPause ? ` (last pause: ${lastPause})` : "");
   const isOver = showAlarm(overview), isWell = answered === replicas.length && !problems.length && !liars.length;
-  if (pause) showHealth(`Pausing: ${pause}. Operations wait.`, "warn");
+  if (refusal) showHealth(`The cluster does not serve ${client}.`, "bad");
+  else if (pause) showHealth(`Pausing: ${pause}. Operations wait.`, "warn");
   else if (answered < quorum) showHealth(`No quorum: ${answer}, ${quorum} are needed. Operations wait.`, "bad");
   else showHealth(problems.length ? `${answer}, ${plural(problems.length, "problem")}` : answer, isOver ? "bad" : isWell ? "good" : "warn");
   update($("problems"), problems.map(text => h("p", {}, text)));
@@ -91,17 +97,34 @@ export function showOverview(latest) {
   update($("proofs"), evidence.map(({ text, signatures }) => h("p", {}, text, signatures.map(signature))));
   $("evidence").hidden = !evidence.length;
 
-  const call = ({ operation, template, count }) => h("code", {}, `${operation} ${template ?? "(a long template)"}${count > 1 ? ` × ${count}` : ""}`);
-  update($("blocked"), table([["waits for", "wrap", call], ["space", "", it => it.space], ["client", "", it => it.client]], blocked,
+  const call = ({ operation, template, space, count }) => [
+    h("code", {}, `${operation} `), template ? h("a", { href: templatePath(space, template) }, templateText(template)) : "(a long template)",
+    count > 1 && ` × ${count}`, h("small", { class: "dim" }, MEANINGS[operation]),
+  ];
+  update($("blocked"), table([["waits for", "wrap", call], ["space", "narrow", it => line(it.label)], ["client", "narrow", it => line(it.client)]], blocked,
     answered < quorum ? "Unknown." : "None is visible. Only operators see those of other clients."));
   update($("footer"), `You see what ${client} may read. Tuples and authors are checked against a quorum, so ${plural(faults, "faulty replica")} cannot change them.`);
 }
 
+function showSearch({ queens, known, boards, expanded, found, finished, wrong, last_count }) {
+  const verdict = !finished ? `The known answer is ${known}. Kill workers meanwhile: their claims expire, and other workers continue.`
+    : wrong ? `The last search counted ${last_count}, and the known answer is ${known}. ${number(wrong)} of ${number(finished)} were wrong.`
+    : `The last search counted ${last_count}, which is the known answer. Searches so far: ${number(finished)}, all exact.`;
+  update($("search"), queens > 0 && h("section", { class: "card" },
+    h("h2", {}, `In how many ways can ${queens} queens stand on a board of ${queens} by ${queens} squares, so that none attacks another?`),
+    h("p", { class: "dim" }, "A tuple ", templateText('("board", "24")'), " has the columns of the queens in the first rows. ",
+      "A worker claims a board, and replaces it by the boards with one more queen, in one atomic step."),
+    h("svg", { class: "bar", viewBox: `0 0 ${boards} 1`, preserveAspectRatio: "none", "aria-hidden": true }, h("rect", { class: "done", width: expanded, height: 1 })),
+    h("p", { class: "row" }, h("b", { "data-figure": "found" }, `${number(expanded)} of ${plural(boards, "board")} expanded, ${plural(found, "solution")} so far`),
+      h("span", { id: "verdict", class: `end ${!finished ? "dim" : wrong ? "bad" : "good"}` }, verdict))));
+}
+
 export function showControls(latest) {
   controls = latest;
-  const { workers, counter: { written, lost, duplicated, error } } = controls;
+  const { workers, counter: { written, lost, duplicated, error, search } } = controls;
+  showSearch(search);
   $("counter").hidden = !workers.length;
-  $("counter").textContent = `Demo: written ${number(written)}, lost ${number(lost)}, duplicated ${number(duplicated)}`;
+  $("counter").textContent = `Demo tasks: written ${number(written)}, lost ${number(lost)}, duplicated ${number(duplicated)}`;
   $("counter").classList.toggle("bad", lost + duplicated > 0);
   if (error) notice(`The demo has stopped: ${error}`);
   const running = workers.filter(it => it.runs).length, lies = workers.some(it => it.lies);

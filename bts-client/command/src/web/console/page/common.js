@@ -4,6 +4,8 @@ const SVG_TAGS = ["svg", "path", "rect", "svg:a", "svg:title"];
 // A poll pauses this many times as long as its request took, so that the console does not slow a busy cluster.
 const PAUSE_FACTOR = 30, PAUSE_MIN_MS = 1000, PAUSE_MAX_MS = 30000;
 const NOTICE_MS = 6000;
+// An answer shows its age from this age on.
+const OLD_MS = 4000;
 
 export const $ = id => document.getElementById(id);
 const present = children => children.flat(Infinity).filter(child => child != null && child !== false);
@@ -23,7 +25,7 @@ export function update(parent, ...wanted) {
     const old = parent.childNodes[index];
     if (!old) parent.append(next);
     else if (old.isEqualNode(next)) return;
-    else if (old.nodeName !== next.nodeName || next.nodeType === Node.TEXT_NODE) old.replaceWith(next);
+    else if (old.nodeName !== next.nodeName || next.nodeType === Node.TEXT_NODE || old.dataset.key !== next.dataset.key) old.replaceWith(next);
     else {
       for (const { name } of [...old.attributes]) if (name !== "open" && !next.hasAttribute(name)) old.removeAttribute(name);
       for (const { name, value } of next.attributes) old.setAttribute(name, value);
@@ -48,7 +50,41 @@ export function duration(seconds) {
 }
 
 export const dim = (...children) => h("p", { class: "dim" }, children);
-export const line = text => text && h("span", { class: "line", title: text }, text);
+export const line = text => text && h("span", { class: "line" }, text);
+
+// `lines` has the label and the color for each number of a sample.
+export function chart(title, history, lines) {
+  const [first, last] = [history[0], history.at(-1)], span = Math.max(1, last.at - first.at), all = Object.entries(lines);
+  const top = Math.max(1, ...history.flatMap(sample => all.map(([name]) => sample[name])));
+  const points = name => history.map(sample => `${((sample.at - first.at) / span * 100).toFixed(2)},${(100 - sample[name] / top * 100).toFixed(2)}`);
+  return h("div", { id: "chart" },
+    h("div", { class: "row" }, h("h3", {}, title), all.map(([name, [label, tone]]) => h("small", { class: tone }, `━ ${number(last[name])} ${label}`))),
+    h("div", { class: "plot" },
+      h("div", { class: "axis vertical" }, h("span", {}, number(top)), h("span", {}, "0")),
+      h("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": true },
+        all.map(([name, [, tone]]) => h("path", { class: tone, "data-line": name, d: `M${points(name).join("L")}h0` }))),
+      h("div", { class: "axis" }, h("span", {}, clock(first.at)), h("span", {}, clock(last.at)))));
+}
+
+// The whole texts that the user has asked for, by their addresses and versions.
+const wholeValues = new Map();
+
+// Returns the preview of a value, with links that show and download all of it.
+export function valueBox({ text, bytes: size, is_cut, is_binary, is_error }, path, parameters, version = "") {
+  const address = url(path, parameters), key = `${address} ${version}`, whole = wholeValues.get(key);
+  return [
+    text && h("pre", { class: is_error ? "bad" : "" }, whole ?? text),
+    !is_error && dim(`${is_binary ? "Binary, " : ""}${bytes(size)}. `,
+      is_cut && whole == null && [h("button", { "data-whole": key }, "Show all"), " "], h("a", { href: address, download: "" }, "Download")),
+  ];
+}
+
+export async function showWhole(key) {
+  const response = await fetch(`${key.split(" ")[0]}&shown=true`), text = await response.text();
+  if (response.ok) wholeValues.set(key, text);
+  else notice(text);
+  document.dispatchEvent(new Event("changed"));
+}
 
 // Each column is `[title, class, cell]`. `cell` returns the content for a row.
 export function table(columns, rows, empty) {
@@ -68,10 +104,10 @@ export function notice(text, tone = "bad") {
   noticeTimer = setTimeout(() => $("notice").hidden = true, NOTICE_MS);
 }
 
-// A place is what the fragment of the address names: `{space, tab, queue, job, submitter, id, query}`.
+// A place is what the fragment of the address names: `{space, tab, queue, job, submitter, id, query}`. A job is `CLIENT/NAME`.
 export function pathOf({ space, tab, queue, job, submitter, id, query = {} }) {
-  const inQueue = id ? ["tasks", submitter, id] : job ? ["jobs", job] : [];
-  const inSpace = queue ? ["queues", queue, ...inQueue] : tab && tab !== "queues" ? [tab] : [];
+  const inQueue = id ? ["tasks", submitter, id] : job ? ["jobs", ...job.split("/")] : [];
+  const inSpace = queue ? ["queues", queue, ...inQueue] : tab ? [tab] : [];
   const search = new URLSearchParams(Object.entries(query).filter(([, value]) => value)).toString();
   return `#/${["spaces", space, ...inSpace].map(encodeURIComponent).join("/")}${search && "?"}${search}`;
 }
@@ -79,9 +115,9 @@ export function pathOf({ space, tab, queue, job, submitter, id, query = {} }) {
 // Throws a URIError for a malformed path.
 export function placeOf(path) {
   const [route, search] = path.replace(/^#?\/?/, "").split("?");
-  const [, space, tab = "queues", queue, kind, name, id] = route.split("/").filter(Boolean).map(decodeURIComponent);
+  const [, space, tab, queue, kind, name, id] = route.split("/").filter(Boolean).map(decodeURIComponent);
   const query = Object.fromEntries(new URLSearchParams(search));
-  return { space, tab, queue, query, ...kind === "jobs" ? { job: name } : { submitter: name, id } };
+  return { space, tab, queue, query, ...kind === "jobs" ? { job: [name, id].filter(Boolean).join("/") } : { submitter: name, id } };
 }
 
 // Returns a form that puts its fields into the query of the place. It searches only on Enter, because each search may cost an index.
@@ -133,28 +169,35 @@ function pause(ms) {
 // the answer, the request only waited for the network, and the next request follows soon.
 export function live(signal, path, parameters, render, isCheap = () => false) {
   const note = h("p", { class: "warn note", role: "status", hidden: "" }), body = h("div", {}, dim("Loading…"));
-  let isFinal = false, hasAnswer = false, factor = PAUSE_FACTOR;
+  const age = h("small", { class: "dim age" });
+  let isFinal = false, readAt = null, factor = PAUSE_FACTOR;
+  const timer = setInterval(() => {
+    const old = performance.now() - readAt;
+    age.textContent = readAt != null && old >= OLD_MS ? `as of ${duration(Math.round(old / 1000))} ago` : "";
+  }, 500);
+  signal.addEventListener("abort", () => clearInterval(timer));
   async function read() {
+    const began = performance.now();
     const response = await fetch(url(path, parameters), { signal });
     isFinal = [400, 403].includes(response.status);
     if (!response.ok) throw new Error(await response.text());
     const answer = await response.json();
     update(body, render(answer, () => isFinal = true));
     factor = isCheap(answer) ? 0 : PAUSE_FACTOR;
-    hasAnswer = true;
+    readAt = began;
   }
   (async () => {
     while (!signal.aborted && !isFinal) {
       const began = performance.now();
       if (!document.hidden) {
         const failure = await read().catch(error => error);
-        note.textContent = failure ? `${hasAnswer ? "This is not current: " : ""}${failure.message}` : "";
+        note.textContent = failure ? `${readAt != null ? "This is not current: " : ""}${failure.message}` : "";
         note.hidden = !failure;
-        body.hidden = !hasAnswer;
+        body.hidden = readAt == null;
         body.classList.toggle("stale", !!failure);
       }
       await pause(Math.min(PAUSE_MAX_MS, Math.max(PAUSE_MIN_MS, factor * (performance.now() - began))));
     }
   })();
-  return h("div", {}, note, body);
+  return h("div", { class: "live" }, age, note, body);
 }

@@ -2,14 +2,20 @@
 
 import { keysView, tuplesView } from "./browse.js";
 import { showControls, showHealth, showOverview } from "./cluster.js";
-import { $, h, line, notice, pathOf, placeOf, plural, update, url } from "./common.js";
+import { $, h, line, live, notice, pathOf, placeOf, plural, showWhole, update, url } from "./common.js";
 import { queueSummary, queuesView, taskList } from "./queue.js";
 import { taskView } from "./task.js";
 
 const TABS = { queues: "Queues", tuples: "Tuples", keys: "Keys" };
 const DEFAULT_SPACE = "default";
+const DEMO = { space: "queens", tab: "tuples", query: { search: '("board", string)', state: "claimed" } };
+// A button ignores clicks for this long after an action, because it may have become the opposite action.
+const REPEAT_MS = 1000;
 
-let place = null, spaces = { shown: [], more: 0, isUnknown: true }, events = null;
+let place = null, spaces = { shown: [], more: 0 }, events = null, hasDemo = false;
+// The tab on which the current space opens, and the controller that ends the requests for its contents.
+let firstTab = null, counting = null;
+const pressedAt = new WeakMap();
 // The parts of the current view, each with its key, its element, and the controller that ends its requests.
 let parts = [];
 
@@ -18,7 +24,33 @@ function partsOf(place) {
   const { space, queue, job, id, tab } = place, path = pathOf(place);
   if (id) return [[path, taskView]];
   if (queue) return [[`summary ${pathOf({ space, queue, job })}`, queueSummary], [path, taskList]];
-  return [[path, tab === "tuples" ? tuplesView : tab === "keys" ? keysView : queuesView]];
+  return tab ? [[path, tab === "tuples" ? tuplesView : tab === "keys" ? keysView : queuesView]] : [];
+}
+
+// An address without a path opens the demo, or a space that has something to show.
+function start() {
+  const readable = spaces.shown.filter(it => it.may_read);
+  const first = readable.find(it => it.name === DEFAULT_SPACE) ?? readable[0];
+  return hasDemo ? { ...DEMO } : { space: first?.name ?? DEFAULT_SPACE, query: {} };
+}
+
+function restart() {
+  if (!placeOf(location.hash).space && start().space !== place.space) navigate();
+}
+
+function countContents(space) {
+  counting?.abort();
+  [firstTab, counting] = [null, new AbortController()];
+  function open(tab) {
+    firstTab ??= tab;
+    if (!place.tab) navigate();
+  }
+  function render({ queues, tasks, tuples, keys }) {
+    open(tasks ? "queues" : tuples ? "tuples" : keys && !queues ? "keys" : "queues");
+    const counts = Object.entries({ task: tasks, tuple: tuples, key: keys }).filter(([, count]) => count);
+    return `The space has ${counts.map(([noun, count]) => plural(count, noun)).join(", ") || "nothing to list"}.`;
+  }
+  $("contents").replaceChildren(live(counting.signal, "contents", { space }, render));
 }
 
 function navigate() {
@@ -29,7 +61,10 @@ function navigate() {
     notice("This path is malformed.");
     place = placeOf("");
   }
-  place.space ??= DEFAULT_SPACE;
+  if (!place.space) place = start();
+  if (place.space !== before?.space) countContents(place.space);
+  place.tab ??= firstTab;
+  const focused = document.activeElement.closest(".filters") && document.activeElement.name;
   document.title = `${place.job ?? place.queue ?? place.space} · BTS`;
   const old = parts;
   // A repeated search creates the last part again, which has the results.
@@ -44,26 +79,22 @@ function navigate() {
   }
   $("view").append(...parts.filter(part => !old.includes(part)).map(part => part.element));
   if (parts[0] !== old[0]) scrollTo(0, 0);
-  else parts.at(-1).element.scrollIntoView({ block: "nearest" });
-  $("cluster").hidden = !!place.queue || place.tab !== "queues";
+  else parts.at(-1)?.element.scrollIntoView({ block: "nearest" });
+  if (focused) document.querySelector(`.filters [name=${focused}]`)?.focus();
+  $("cluster").hidden = !!place.queue;
+  $("search").hidden = place.space !== DEMO.space;
   $("go").elements.path.value = pathOf(place).slice(1);
   const tab = ([name, label]) => h("a", { href: pathOf({ space: place.space, tab: name }), "aria-current": name === place.tab }, label);
   update($("tabs"), Object.entries(TABS).map(tab));
-  showSpaces(spaces);
+  showSpaces();
   if (place.space !== before?.space) listen();
 }
 
-function showSpaces(latest) {
-  spaces = latest;
-  const { shown, more } = spaces, isListed = shown.some(it => it.name === place.space);
-  // An address without a path opens a space that has something to show.
-  if (!location.hash && !isListed && shown.length) return location.replace(pathOf({ space: shown[0].name }));
-  const all = isListed ? shown : [...shown, { name: place.space, label: place.space, tuples: 0, keys: 0 }];
-  function chip({ name, label, tuples, keys }) {
-    const size = [tuples > 0 && plural(tuples, "tuple"), keys > 0 && plural(keys, "key")].filter(Boolean).join(", ");
-    return h("a", { class: "chip", href: pathOf({ space: name, tab: place.tab }), "data-space": name, "aria-current": name === place.space },
-      line(label), h("small", { class: "dim" }, size || (spaces.isUnknown ? "" : "empty")));
-  }
+function showSpaces() {
+  const { shown, more } = spaces;
+  const all = shown.some(it => it.name === place.space) ? shown : [...shown, { name: place.space, label: place.space }];
+  const chip = ({ name, label, may_read }) => h("a", { class: "chip", href: pathOf({ space: name }), "data-space": name, "aria-current": name === place.space },
+    line(label), may_read === false && h("small", { class: "dim" }, "no access"));
   update($("spaces"), all.toSorted((one, other) => one.name.localeCompare(other.name)).map(chip),
     more > 0 && h("span", { class: "dim" }, `and ${plural(more, "more space")}`));
   $("find-space").hidden &&= !more;
@@ -74,9 +105,18 @@ function listen() {
   events?.close();
   if (document.hidden) return;
   events = new EventSource(url("events", { space: place.space, search: $("find-space").elements.search.value }));
-  for (const [name, show] of Object.entries({ overview: showOverview, spaces: showSpaces, controls: showControls })) {
-    events.addEventListener(name, event => show(JSON.parse(event.data)));
-  }
+  const on = (name, show) => events.addEventListener(name, event => event.data !== "null" && show(JSON.parse(event.data)));
+  on("overview", showOverview);
+  on("spaces", latest => {
+    spaces = latest;
+    showSpaces();
+    restart();
+  });
+  on("controls", latest => {
+    showControls(latest);
+    hasDemo = latest.workers.length > 0;
+    restart();
+  });
   events.onopen = () => document.querySelector("main").classList.remove("stale");
   events.onerror = ({ target }) => {
     // The browser gives up after an HTTP error, and retries after a network error.
@@ -88,16 +128,20 @@ function listen() {
 
 async function press(button) {
   const { path, parameters, body } = JSON.parse(button.dataset.action);
+  if (performance.now() - pressedAt.get(button) < REPEAT_MS) return;
+  pressedAt.set(button, Infinity);
   button.disabled = true;
   try {
     const response = await fetch(url(path, parameters), { method: "POST", body });
     if (!response.ok) notice(await response.text());
+    else if (body.includes("start-demo")) location.hash = pathOf(DEMO);
     else if (body.includes("worker-lies")) location.hash = pathOf({ space: DEFAULT_SPACE, queue: "checked-demo", query: { state: "done" } });
     document.dispatchEvent(new Event("changed"));
   } catch {
     notice("The console does not answer.");
   }
   button.disabled = false;
+  pressedAt.set(button, performance.now());
 }
 
 function onSubmit(id, handle) {
@@ -115,7 +159,7 @@ $("copy").addEventListener("click", () => navigator.clipboard.writeText(pathOf(p
   () => notice("Copied. A colleague can paste the path into this field of their own console. Never share the token: it lets others act as you.", "dim"),
   () => $("go").elements.path.focus()));
 $("download").href = url("evidence.txt");
-document.addEventListener("click", ({ target }) => target.dataset.action && press(target));
+document.addEventListener("click", ({ target }) => target.dataset.action ? press(target) : target.dataset.whole && showWhole(target.dataset.whole));
 document.addEventListener("visibilitychange", listen);
 addEventListener("hashchange", navigate);
 navigate();

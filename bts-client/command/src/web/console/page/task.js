@@ -1,6 +1,8 @@
 // The view of one task, and the parts with which lists show a task.
 
-import { action, bytes, date, dim, duration, h, line, live, number, pathOf, plural, table, url } from "./common.js";
+import { action, bytes, date, dim, duration, h, line, live, number, pathOf, plural, table, url, valueBox } from "./common.js";
+
+const COLLECTED_MS = 5000;
 
 export const isFinished = ({ state }) => ["done", "failed", "cancelled"].includes(state);
 export const taskPath = ({ space, queue }, { submitter, id }) => pathOf({ space, queue, submitter, id });
@@ -8,7 +10,7 @@ export const taskParameters = ({ space, queue }, { submitter, id }) => ({ space,
 
 export function taskName({ name }) {
   const [, directory, file] = name.match(/^((?![{["])\S*\/)([^/]+)$/) ?? [name, "", name];
-  return h("code", { class: "name", title: name }, h("span", {}, h("bdi", { dir: "ltr" }, directory)), h("span", {}, file));
+  return h("code", { class: "name line" }, h("bdi", { dir: "ltr" }, directory), h("bdi", { dir: "ltr" }, file));
 }
 
 export const taskLink = (place, task) => h("a", { href: taskPath(place, task), "data-task": task.id }, taskName(task));
@@ -33,7 +35,7 @@ function details(place, task) {
   const { space, queue } = place, { verdict, job } = task;
   return card("details", "Details", facts([
     ["id", h("code", {}, task.id)],
-    ["job", job && h("a", { href: pathOf({ space, queue, job }) }, job)],
+    ["job", job && h("a", { href: pathOf({ space, queue, job: `${task.submitter}/${job}` }) }, job)],
     ["submitter", task.submitter],
     ["worker", task.worker],
     ["allowed workers", task.workers?.join(", ")],
@@ -90,28 +92,28 @@ function messages({ errors, report, logs, verdict, reason }) {
   ].filter(Boolean);
 }
 
-function payload(place, side, title, { values = [], more, files = [], problem }) {
-  const link = (selection, ...label) => h("a", { href: url("download", { ...taskParameters(place, place), side, ...selection }) }, label);
-  const value = ({ text, bytes: size, is_binary, is_error }, index) => [
-    text ? h("pre", { class: is_error ? "bad" : "" }, text) : dim("Empty."),
-    size != null && dim(`${is_binary ? "Binary" : "Cut"}, ${bytes(size)}. `, link({ value: index }, "Download")),
-  ];
-  const file = ({ name, bytes: size }, index) =>
-    h("div", { class: "row tight file" }, h("code", { class: "line" }, link({ file: index }, name)), h("small", { class: "dim end" }, bytes(size).replace(" ", "\u00a0")));
+function payload(place, side, title, { values = [], more, files = [], are_files_gone, problem }, { job, ended }) {
+  const parameters = { ...taskParameters(place, place), side };
+  const link = (selection, ...label) => h("a", { href: url("download", { ...parameters, ...selection }), download: "" }, label);
+  const value = (preview, index) => valueBox(preview, "download", { ...parameters, value: index }, ended);
+  const file = ({ name, bytes: size }, index) => h("div", { class: "row tight file" },
+    h("code", { class: "line" }, are_files_gone ? name : link({ file: index }, name)), h("small", { class: "dim end" }, bytes(size).replace(" ", "\u00a0")));
+  const gone = job && side === "output" ? "The submitter has collected these files, so the cluster no longer has them." : "The cluster no longer has these files.";
   return card(side, title,
     problem && h("p", { class: "warn" }, problem, " ", link({}, "Try to download it")),
     values.map(value), more > 0 && dim(`and ${number(more)} more`),
-    h("div", { class: "scroll" }, files.map(file)));
+    h("div", { class: "scroll" }, files.map(file)), are_files_gone && dim(gone));
 }
 
 export function taskView(place, signal) {
   const { space, queue } = place, parameters = taskParameters(place, place);
-  let previews = null, previewed = null;
-  // Values can be large, so the page reads them only when the state of the task has changed.
-  function readPreviews({ state, ended }) {
-    const key = `${state} ${ended}`;
-    if (previewed === key) return;
-    [previewed, previews] = [key, null];
+  let previews = null, previewed = null, previewedAt = 0;
+  // Values can be large, so the page reads them only when the state of the task has changed, or while its files may be collected.
+  function readPreviews({ state, ended, job }) {
+    const key = `${state} ${ended}`, mayBeCollected = job && previews?.output?.files?.length && !previews.output.are_files_gone;
+    if (previewed === key && !(mayBeCollected && performance.now() > previewedAt + COLLECTED_MS)) return;
+    if (previewed !== key) previews = null;
+    [previewed, previewedAt] = [key, performance.now()];
     const keep = async response => {
       const answer = response.ok ? await response.json() : { input: { problem: await response.text() } };
       if (previewed !== key) return;
@@ -134,10 +136,10 @@ export function taskView(place, signal) {
         pending_reasons.map(text => h("p", { class: "warn pending" }, text))),
       h("div", { class: "columns" },
         h("div", {},
-          previews?.output && payload(place, "output", state === "done" ? "Result" : "Output", previews.output),
+          previews?.output && payload(place, "output", state === "done" ? "Result" : "Output", previews.output, task),
           verdict && votes(verdict),
           messages(task),
-          previews?.input && payload(place, "input", "Input", previews.input)),
+          previews?.input && payload(place, "input", "Input", previews.input, task)),
         h("div", {}, details(place, task), times(task), dependencies(place, task))),
     ];
   }
