@@ -30,7 +30,7 @@ pub enum BackupError {
     )]
     FilesUnavailable,
     #[error(
-        "no backup was made, because files are lost: see `When files are lost` in docs/operations.md{}",
+        "no backup was made, because files are lost: see `When files are lost` in docs/recovering.md{}",
         .0.iter().map(|file| format!("\n  {file}")).collect::<String>()
     )]
     FilesLost(Vec<LostFile>),

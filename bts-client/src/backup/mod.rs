@@ -2,7 +2,7 @@
 //! on which the replicas have agreed. [`save`] downloads and merges the replicas' snapshots, and
 //! `bts cluster restore` turns the result into the state with which the cluster starts again.
 //!
-//! `save` blocks the calling thread while it accesses files. `docs/operations.md` has the
+//! `save` blocks the calling thread while it accesses files. `docs/recovering.md` has the
 //! procedure.
 
 mod error;

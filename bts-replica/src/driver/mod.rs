@@ -386,7 +386,7 @@ where
                     tracing::error!(
                         "THIS REPLICA HAS LOST RECORDS: {} peers report that its write-ahead log is missing or rolled back. It \
                          may have lost votes, so it no longer votes or serves clients. See `Repairing disks` in \
-                         docs/operations.md",
+                         docs/recovering.md",
                         self.shared.configuration().size().weak_quorum()
                     );
                     self.shared.wal_verdict.send_replace(WalVerdict::Rejected);

@@ -1,4 +1,4 @@
-//! Serves `/metrics`, `/livez` and `/readyz` (docs/operations.md).
+//! Serves `/metrics`, `/livez` and `/readyz` (docs/running.md).
 //!
 //! The driver publishes a [`Sample`] twice a second, and a separate thread answers from the last
 //! sample, so that an HTTP request causes no work in the driver, and gets a response even if the

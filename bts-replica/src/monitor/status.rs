@@ -262,7 +262,7 @@ impl State {
 fn files_lost() -> String {
     let advice = bts_core::file::LOST_FILES_ADVICE;
     format!(
-        "some stored files are on no reachable replica: {advice}. If no copy is left, see `When files are lost` in docs/operations.md"
+        "some stored files are on no reachable replica: {advice}. If no copy is left, see `When files are lost` in docs/recovering.md"
     )
 }
 

@@ -45,12 +45,12 @@ pub enum StoreError {
     /// A part of the store is missing or was changed.
     #[error(
         "{path} is damaged: {what}. The replica does not start, because it may have lost votes. Move its data \
-         aside, and run `bts replica prepare repair`: see `Troubleshooting` in docs/operations.md"
+         aside, and run `bts replica prepare repair`: see `Troubleshooting` in docs/recovering.md"
     )]
     Damaged { path: PathBuf, what: String },
     /// The records contradict each other or the cluster file.
     #[error(
-        "{path} holds records that contradict each other or the cluster file: {why}. See `Troubleshooting` in docs/operations.md"
+        "{path} holds records that contradict each other or the cluster file: {why}. See `Troubleshooting` in docs/recovering.md"
     )]
     Unreplayable {
         path: PathBuf,

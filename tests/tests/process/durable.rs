@@ -237,7 +237,7 @@ async fn durable_directory_of_another_replica_is_refused() {
     }
     let said = second();
     assert!(said.contains("is damaged"), "{said}");
-    assert!(said.contains("docs/operations.md"), "{said}");
+    assert!(said.contains("docs/recovering.md"), "{said}");
 }
 
 /// another program fills the disk of a replica.

@@ -68,7 +68,7 @@ async fn lock_and_release(space: &Space, name: usize) -> Result<bool, Error> {
     }
 }
 
-/// Follows "A client has misbehaved" in docs/operations.md.
+/// Follows "A client has misbehaved" in docs/running.md.
 #[tokio::test]
 async fn drops_repair_a_permanent_key_and_trim_a_log() -> Outcome {
     let deployment = Deployment::with_operators(4, 1, 2, 1).durable();

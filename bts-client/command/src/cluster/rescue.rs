@@ -212,7 +212,7 @@ fn describe_doubts(doubts: Doubts) -> Vec<String> {
         "WARNING: the last writes may be missing, and taken tuples may return, so tasks may run again".to_owned(),
     ];
     if has_forked {
-        lines.push("the cluster may have continued without some of its data: erase no disk, and see `When a replica dissents` in docs/operations.md".into());
+        lines.push("the cluster may have continued without some of its data: erase no disk, and see `When a replica dissents` in docs/recovering.md".into());
     }
     if may_lack_a_change {
         lines.push("all that happened after a change or a checkpoint may be missing: look for later directories".into());

@@ -176,7 +176,7 @@ impl SandboxOptions {
     fn bubblewrap(&self, name: &Path) -> Result<Wrapper, String> {
         let program = find(name)?;
         let missing =
-            "--sandbox needs bubblewrap: install it, or see `Sandboxes` in docs/operations.md";
+            "--sandbox needs bubblewrap: install it, or see `Sandboxes` in docs/deploying.md";
         let bubblewrap = find("bwrap".as_ref()).or(Err(missing))?;
         let filter = Filter::new()
             .map_err(|error| format!("--sandbox does not work on this host: {error}"))?;
@@ -268,11 +268,11 @@ impl SandboxOptions {
             ),
             (Problem::Broken(why), true) if is_root() => (
                 format!("the sandbox does not work: {why}"),
-                "run the command as an ordinary user, or see `Sandboxes` in docs/operations.md",
+                "run the command as an ordinary user, or see `Sandboxes` in docs/deploying.md",
             ),
             (Problem::Broken(why), true) => (
                 format!("the sandbox does not work: {why}"),
-                "if this host forbids user namespaces, see `Sandboxes` in docs/operations.md",
+                "if this host forbids user namespaces, see `Sandboxes` in docs/deploying.md",
             ),
             (Problem::Broken(why), false) => (
                 format!("the wrapper does not work: {why}"),

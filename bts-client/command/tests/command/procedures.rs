@@ -1,4 +1,4 @@
-//! The procedures of docs/operations.md work in any order, with one process and one directory for
+//! The procedures of the manual work in any order, with one process and one directory for
 //! each host.
 //!
 //! `BTS_PAIRS=all` runs each ordered pair of procedures, from both ways of founding and with each

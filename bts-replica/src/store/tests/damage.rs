@@ -218,7 +218,7 @@ fn damage_of_a_closed_file_from_another_run_is_noticed() {
         .expect_err("the write-ahead log is missing")
         .to_string();
     assert!(error.contains("the write-ahead log is missing"), "{error}");
-    assert!(error.contains("docs/operations.md"), "{error}");
+    assert!(error.contains("docs/recovering.md"), "{error}");
     let dir = restore(&new, Some(b"something else"));
     assert_eq!(read(dir.path()), None, "`closed` was altered");
 }

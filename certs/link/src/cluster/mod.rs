@@ -209,7 +209,7 @@ impl Cluster {
         let accused: Vec<_> = dissent.accused.iter().map(name_of).collect();
         format!(
             "it claims that {} have lost records, so it may have the last copy of the data. Erase no disk, and see \
-             `When a replica dissents` in docs/operations.md",
+             `When a replica dissents` in docs/recovering.md",
             accused.join(", ")
         )
     }

@@ -65,7 +65,7 @@ pub fn authority_warnings(policy: &Policy) -> impl Iterator<Item = String> {
     policy.authorities.iter().filter_map(|der| {
         let ending = Validity::of(der)?.ending(ISSUER_WARNING_DAYS)?;
         Some(format!(
-            "the authority {} {ending}: change it while the members' certificates are valid. See `Changing the authority` in docs/operations.md",
+            "the authority {} {ending}: change it while the members' certificates are valid. See `Changing the authority` in docs/deploying.md",
             subject_of(der)
         ))
     })

@@ -1,4 +1,4 @@
-//! The procedures of `docs/operations.md`. The operator goes on as soon as `bts cluster` would print
+//! The procedures of `docs/running.md` and `docs/recovering.md`. The operator goes on as soon as `bts cluster` would print
 //! `done`.
 
 use std::collections::BTreeMap;

@@ -30,7 +30,7 @@ fn start() -> Site {
     site
 }
 
-/// Loses all data, and follows "Restore" in docs/operations.md.
+/// Loses all data, and follows "Restore" in docs/recovering.md.
 fn restore(site: &mut Site) {
     site.threads = None;
     for index in 0..4 {

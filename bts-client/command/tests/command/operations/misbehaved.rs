@@ -1,4 +1,4 @@
-//! Follows "A client has misbehaved" in docs/operations.md.
+//! Follows "A client has misbehaved" in docs/running.md.
 
 use std::time::Duration;
 
