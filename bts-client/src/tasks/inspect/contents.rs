@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::keys::list;
 use crate::runtime::calls;
 use crate::space::Space;
-use crate::template::{Pattern, Template};
+use crate::template::Pattern;
 
 const COUNTS_AT_ONCE: usize = 24;
 
