@@ -4,6 +4,7 @@ The program imports only the standard library, so that it starts quickly. Its ar
 `IN_SANDBOX`. Its result is `UNSHARED`, or a JSON object with the size of each side file of the job.
 """
 
+import gzip
 import json
 import os
 import shutil
@@ -155,7 +156,7 @@ def run_private(task: dict) -> int:
 
 
 def create_stand_ins(listing: str) -> StandIns:
-    with open(listing) as file:
+    with gzip.open(listing) as file:
         entries = json.load(file)
     try:
         return StandIns(entries, IS_CHECKED)

@@ -1,5 +1,6 @@
 """Converts a Snakemake job into a task: the instructions for the worker, and the files to upload and download."""
 
+import gzip
 import io
 import json
 import os
@@ -34,7 +35,7 @@ from .sources import Sources, absolute, common_directory, companions_of_environm
 _LOCAL_OPTIONS = {"--directory", "--configfiles", "--shared-fs-usage", "--runtime-source-cache-path", "--scheduler-solver-path"}
 _LOCAL_OPTIONS |= {"--conda-base-path", "--conda-prefix", "--apptainer-prefix"}
 # The name of a checked job's listing in its archive of the sources.
-_LISTING = ".snakemake-listing.json"
+_LISTING = ".snakemake-listing.json.gz"
 
 
 @dataclass
@@ -225,7 +226,7 @@ class Planner:
 
     def _attach(self, listing: Listing, plan: Plan, is_checked: bool) -> tuple[Path, Path]:
         """Add the sources and the listing to a plan, and return their paths on the worker. A receipt names one archive with both."""
-        encoded = json.dumps(listing.for_worker(has_times=not is_checked)).encode()
+        encoded = gzip.compress(json.dumps(listing.for_worker(has_times=not is_checked)).encode(), 1, mtime=0)
         if is_checked:
             archive, listed = self._run.copy_of(self.sources.archive), self.sources.base / _LISTING
             member = tarfile.TarInfo(_LISTING)
@@ -234,7 +235,7 @@ class Planner:
                 packed.addfile(member, io.BytesIO(encoded))
             archive = self._run.keep(archive, "sources")
         else:
-            archive, listed = self.sources.archive, self._run.new_file(".json")
+            archive, listed = self.sources.archive, self._run.new_file(".json.gz")
             listed.write_bytes(encoded)
             plan.temporary.append(listed)
         plan.archives += [str(it.relative_to(plan.root)) for it in [archive, *plan.temporary]]
