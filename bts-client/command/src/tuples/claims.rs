@@ -124,13 +124,15 @@ fn list(client: &Client, mut claims: Vec<ClaimInfo>, output: &Output) -> Result<
 fn claim_json(client: &Client, claim: &ClaimInfo) -> Value {
     let described = json!({
         "tuple": tuple_values(&claim.tuple),
+        "state": claim.state.name(),
         "holder": authors::json(client, claim.holder),
     });
     with(described, state_json(&claim.state))
 }
 
+/// Returns the members that depend on the state.
 pub(crate) fn state_json(state: &ClaimState) -> Value {
-    let mut shown = json!({ "state": state.name() });
+    let mut shown = json!({});
     match state {
         ClaimState::Held { age, deliveries } => {
             shown["age"] = age.map(|age| age.as_secs_f64()).into();

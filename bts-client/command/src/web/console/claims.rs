@@ -91,6 +91,7 @@ fn show(request: &Request, space: &Space, claim: &ClaimInfo) -> Value {
     let described = json!({
         "fields": fields(space, &claim.tuple),
         "digest": is_small.then(|| digest(&claim.tuple)),
+        "state": claim.state.name(),
         "holder": short_name(&request.site.client, claim.holder),
     });
     let mut shown = with(described, state_json(&claim.state));
