@@ -102,7 +102,7 @@ def empty_cluster_and_blocked_operations(page):
     expect(page.locator("#counter")).to_be_hidden()
     assert "token" not in page.url
     with running("take", '("hello", int)') as waiting:
-        expect(page.locator("#blocked td")).to_have_text(['in ("hello", int)', "default", "alice"])
+        expect(page.locator("#blocked td")).to_have_text(['in ("hello", int) to take or claim it', "default", "alice"])
         bts("out", '("hello", 1)')
         assert waiting.wait() == 0
     expect(page.locator("#blocked td")).to_have_count(0)
