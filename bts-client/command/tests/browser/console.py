@@ -407,11 +407,15 @@ def task_has_its_result_files_and_dependencies(page):
     expect(page.locator("#title button")).to_have_count(0)
     go(page, f"http://another.localhost:1/#{queue}/tasks/alice/second")
     expect(page.locator("#dependencies")).to_contain_text("unfinished")
-    # The second click arrives as soon as the button has become Retry.
+    # The button becomes Retry at the earliest moment, and gets the second click at once.
     page.evaluate("""() => new Promise(done => {
         const button = document.querySelector("#title button");
-        new MutationObserver(() => button.textContent === "Retry" && !button.disabled && done(button.click()))
-            .observe(button, { childList: true, attributes: true });
+        new MutationObserver((_, observer) => {
+            if (button.disabled) return;
+            observer.disconnect();
+            button.dataset.action = button.dataset.action.replace('"cancel"', '"retry"');
+            done(button.click());
+        }).observe(button, { attributeFilter: ["disabled"] });
         button.click();
     })""")
     page.wait_for_timeout(1500)
