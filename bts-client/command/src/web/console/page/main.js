@@ -53,7 +53,8 @@ function countContents(space) {
   $("contents").replaceChildren(live(counting.signal, "contents", { space }, render));
 }
 
-function navigate() {
+// Without an event, the page has chosen a space or a tab by itself, and must not overwrite a path that the user is typing.
+function navigate(event) {
   const before = place;
   try {
     place = placeOf(location.hash);
@@ -83,7 +84,7 @@ function navigate() {
   if (focused) document.querySelector(`.filters [name=${focused}]`)?.focus();
   $("cluster").hidden = !!place.queue;
   $("search").hidden = place.space !== DEMO.space;
-  $("go").elements.path.value = pathOf(place).slice(1);
+  if (event || document.activeElement !== $("go").elements.path) $("go").elements.path.value = pathOf(place).slice(1);
   const tab = ([name, label]) => h("a", { href: pathOf({ space: place.space, tab: name }), "aria-current": name === place.tab }, label);
   update($("tabs"), Object.entries(TABS).map(tab));
   showSpaces();
