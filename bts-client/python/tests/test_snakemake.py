@@ -182,6 +182,7 @@ def test_job_sees_the_true_listing_and_fails_if_it_reads_what_was_not_sent(workf
     [
         ("cat old; sleep 600", True),
         ("ln old link; cat link; rm link", True),
+        ("ln old link", True),
         ("ln -s old out", True),
         ("ln old out; rm old", True),
         ("echo new >>old; cat old", True),
