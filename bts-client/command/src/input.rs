@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Read, stdin};
 use std::path::Path;
 
 use bts_client::SIZE_LIMIT;
-use bts_link::os::memory;
+use bts_link::os::budget::Reservation;
 use bts_link::text::{self, READ_BYTES};
 
 use crate::exit::Failure;
@@ -59,13 +59,14 @@ impl<R: Read> Lines<R> {
     pub(crate) fn next_line(&mut self) -> io::Result<Option<Vec<u8>>> {
         let limit = self.size_limit;
         let mut line = Vec::new();
+        let mut reservation = Reservation::default();
         loop {
             let mut part = (&mut self.input).take(READ_BYTES as u64);
             let is_short = part.read_until(self.separator, &mut line)? < READ_BYTES;
             if is_short || line.ends_with(&[self.separator]) || line.len() as u64 > limit {
                 break;
             }
-            memory::reserve(&mut line, READ_BYTES)?;
+            reservation.extend(&mut line, READ_BYTES)?;
         }
         if line.is_empty() {
             return Ok(None);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bts_client::template::Pattern;
 use bts_client::tuple::{FieldType, Int};
 use bts_client::{Field, Lease, Template, Tuple};
-use bts_link::os::memory::check_room;
+use bts_link::os::budget::check_room;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyOverflowError, PyTypeError, PyValueError};
 use pyo3::prelude::*;

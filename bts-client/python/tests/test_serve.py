@@ -10,6 +10,7 @@ import re
 import struct
 import subprocess
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import hypothesis
@@ -58,6 +59,16 @@ class Server:
     def call(self, *arguments, **body):
         text = self.start(*arguments, **body).communicate()[0]
         return int(text[-3:]), json.loads(text[:-3] or "null")
+
+    def post(self, path, **body):
+        """Sends a body that is too large for an argument of curl. Returns the status and the beginning of the answer."""
+        with contextlib.closing(http.client.HTTPConnection(self.url.removeprefix("http://"))) as connection:
+            connection.request("POST", f"/spaces/{path}", json.dumps(body), {"Authorization": f"Bearer {TOKEN}"})
+            answer = connection.getresponse()
+            return answer.status, answer.read()[:1000]
+
+    def peak_kb(self):
+        return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[1])
 
     def ok(self, *arguments, **body):
         status, answer = self.call(*arguments, **body)
@@ -463,18 +474,22 @@ def test_answers_match_the_openapi_file(server):
             check()
 
 
+def test_many_large_values_at_once_stay_under_the_memory_limit(bts_command, config):
+    limit_kb = 200 << 10
+    with Server(["prlimit", f"--rss={limit_kb << 10}", *bts_command], config, TOKEN) as server, ThreadPoolExecutor(24) as pool:
+        large = {"tuple": ["large", "x" * (10 << 20)]}
+        assert server.post("budget/out", **large)[0] == 200
+        for path, body in ("rdp", {"template": ["large", None]}), ("rdp", {"template": ["absent"], "padding": large}):
+            for status, text in pool.map(lambda _, path=path, body=body: server.post(f"budget/{path}", **body), range(24)):
+                assert status == 200 or b"lacks the memory" in text or b"exceeds the limit" in text, text
+        assert server.peak_kb() < limit_kb
+
+
 def test_large_bodies_are_refused_in_little_memory(bts_command, config):
-    def status_of(path, **body):
-        with contextlib.closing(http.client.HTTPConnection(server.url.removeprefix("http://"))) as connection:
-            connection.request("POST", f"/spaces/a/{path}", json.dumps(body), {"Authorization": f"Bearer {TOKEN}"})
-            return connection.getresponse().status
-
-    def peak_kb():
-        return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{server.process.pid}/status").read_text())[1])
-
     with Server(bts_command, config, TOKEN, "--size-limit", "10000000") as server:
-        many, before = [1] * 3_000_000, peak_kb()
+        status_of = lambda path, **body: server.post(f"a/{path}", **body)[0]
+        many, before = [1] * 3_000_000, server.peak_kb()
         assert status_of("out", tuple=["x" * 20_000_000]) == 413
         assert [status_of("out", tuple=many), status_of("out", tuple=[1], tasks=many)] == [400, 400]
-        assert peak_kb() - before < 50_000
+        assert server.peak_kb() - before < 50_000
         assert status_of("queues/q/map", tasks=many) == 400

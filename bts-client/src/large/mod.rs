@@ -21,7 +21,7 @@ use bts_core::content::NewTuple;
 use bts_core::file::{Anchor, Root};
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use bts_core::template::{Origin, Pattern, Template};
-use bts_link::os::memory::check_room;
+use bts_link::os::budget::Reservation;
 use futures_util::future::OptionFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, SetOnce};
@@ -314,12 +314,12 @@ pub(crate) async fn download(
     if size > limit {
         return Err(Defect::TooLarge { size, limit }.into());
     }
-    // The caller converts the values to its own types.
-    let room = check_room(usize::try_from(size).unwrap_or(usize::MAX), 2);
-    room.map_err(|error| Defect::NoMemory(error.to_string()))?;
+    // The caller converts the values to its own types, which copies them.
+    let reserved = Reservation::wait_for(size, entries.timeout.duration()).await;
+    let mut reservation = reserved.map_err(|error| Defect::NoMemory(error.to_string()))?;
     for field in fields.iter_mut().filter(|field| is_reference(field)) {
         let reference = Reference::expect(field)?;
-        let value = read_whole(entries, reference).await?;
+        let value = read_whole(entries, reference, |bytes| reservation.note_arrived(bytes)).await?;
         if reference::split(field).is_some_and(|(head, _)| !value.starts_with(head.as_bytes())) {
             let reason = "a large text does not match the prefix stored in its tuple";
             return Err(Defect::Invalid(reason.into()).into());
@@ -335,16 +335,18 @@ pub(crate) async fn download(
     Ok(())
 }
 
-/// Downloads a value whose size the caller has checked.
+/// Downloads a value whose size the caller has checked. `on_block` gets the size of each block.
 pub(crate) async fn read_whole(
     entries: &Entries,
     reference: Reference,
+    mut on_block: impl FnMut(usize),
 ) -> Result<Vec<u8>, DownloadError> {
     let mut reader = Reader::start(entries, reference)?;
     let mut value = Vec::new();
     // The size is untrusted, but reserving touches no page.
     let _ = value.try_reserve_exact(reference.root.length as usize);
     while let Some(bytes) = reader.next().await? {
+        on_block(bytes.len());
         value.extend(bytes);
     }
     Ok(value)

@@ -18,7 +18,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bts_core::codec::encoded_len;
-use bts_link::os::memory::check_room;
+use bts_link::os::budget::check_room;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;

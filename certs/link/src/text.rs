@@ -2,7 +2,7 @@
 
 use std::io::{self, ErrorKind, Read};
 
-use crate::os::memory;
+use crate::os::budget::Reservation;
 
 /// The pipe capacity on Linux, so that one read drains a pipe.
 pub const READ_BYTES: usize = 64 << 10;
@@ -19,12 +19,13 @@ pub struct TextError {
 pub fn read_at_most(input: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     let mut input = input.take(limit.saturating_add(1));
     let mut bytes = Vec::new();
+    let mut reservation = Reservation::default();
     while (&mut input)
         .take(READ_BYTES as u64)
         .read_to_end(&mut bytes)?
         == READ_BYTES
     {
-        memory::reserve(&mut bytes, READ_BYTES)?;
+        reservation.extend(&mut bytes, READ_BYTES)?;
     }
     if bytes.len() as u64 > limit {
         let why = format!("it exceeds the limit of {limit} bytes");

@@ -7,7 +7,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bts_client::Outcome;
-use bts_link::os::memory;
+use bts_link::os::budget::Reservation;
 use tokio::process::{ChildStderr, ChildStdout, Command};
 
 use super::pipes::{OUTLIVED, Pipes, Reader, take_lines, with_line_feeds, write};
@@ -140,12 +140,13 @@ async fn read_output(
     observer: &impl Observer,
 ) -> io::Result<Vec<u8>> {
     let mut output = Vec::new();
+    let mut reservation = Reservation::default();
     let mut part = Vec::new();
     while pipe.read(&mut part).await? {
         observer.on_stdout(&part);
         let bytes = (output.len() + part.len()) as u64;
         check_size(bytes, size_limit).map_err(io::Error::other)?;
-        memory::reserve(&mut output, part.len())?;
+        reservation.extend(&mut output, part.len())?;
         output.append(&mut part);
     }
     Ok(output)

@@ -106,7 +106,7 @@ impl Lists {
             root,
             key: Some(key),
         };
-        let files = match read_whole(queue.entries(), reference).await {
+        let files = match read_whole(queue.entries(), reference, drop).await {
             Ok(lines) => parse_list(&lines),
             Err(DownloadError::Absent) => None,
             Err(DownloadError::Failed(error)) => return Err(error),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bts_core::codec::encoded_len;
 use bts_core::ids::VersionId;
-use bts_link::os::memory::check_room;
+use bts_link::os::budget::check_room;
 
 use super::queue::{Queue, Stored};
 use crate::access::Access;

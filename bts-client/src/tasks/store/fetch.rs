@@ -163,7 +163,7 @@ impl Download<'_> {
             }
             None => {
                 let reference = self.manifest.reference(&first.packed);
-                let read = read_whole(self.queue.entries(), reference).await;
+                let read = read_whole(self.queue.entries(), reference, drop).await;
                 read.map_err(|error| unusable(error, first))?
             }
         };

@@ -1,55 +1,7 @@
-//! Memory usage and memory limits of this process. The kernel kills a process that exceeds its
-//! limit, so each reader of a large value first checks that the value and its next copy fit.
+//! Memory usage and memory limits of this process.
 
 use std::fs::read_to_string;
-use std::io::{self, ErrorKind};
 use std::path::Path;
-
-/// Smaller values are not checked, and a growing buffer is checked once for each multiple.
-const STEP_BYTES: usize = 8 << 20;
-/// The memory that must remain for everything else, such as the buffers of a transfer.
-const SPARE_BYTES: usize = 64 << 20;
-
-/// Fails unless this process can allocate this many further copies of a value.
-pub fn check_room(bytes: usize, copies: usize) -> io::Result<()> {
-    if bytes < STEP_BYTES {
-        return Ok(());
-    }
-    let needed = bytes.saturating_mul(copies).saturating_add(SPARE_BYTES);
-    let used = bytes_in("/proc/self/status", "RssAnon:").unwrap_or(0);
-    let is_free = process_limit().is_none_or(|limit| needed as u64 <= limit.saturating_sub(used));
-    if is_free && can_allocate(needed) {
-        return Ok(());
-    }
-    Err(no_room(bytes))
-}
-
-/// Makes room in a buffer, unless this process could not copy the longer buffer afterwards.
-pub fn reserve(buffer: &mut Vec<u8>, additional: usize) -> io::Result<()> {
-    let bytes = buffer.len().saturating_add(additional);
-    buffer.try_reserve(additional).or(Err(no_room(bytes)))?;
-    if bytes / STEP_BYTES == buffer.len() / STEP_BYTES {
-        return Ok(());
-    }
-    // The reserved part has no pages yet.
-    check_room(bytes.saturating_add(additional), 1).or(Err(no_room(bytes)))
-}
-
-/// Only an allocation shows whether the address space suffices. It touches no page.
-fn can_allocate(bytes: usize) -> bool {
-    let mut probe = Vec::<u8>::new();
-    let reserved = probe.try_reserve_exact(bytes);
-    std::hint::black_box(&probe);
-    reserved.is_ok()
-}
-
-fn no_room(bytes: usize) -> io::Error {
-    let why = format!(
-        "this process lacks the memory for a value of {} MiB or more: raise its memory limit, or stream the value",
-        bytes >> 20
-    );
-    io::Error::new(ErrorKind::OutOfMemory, why)
-}
 
 /// Works like [`host_memory`], but includes resource limits. Some batch systems state the memory of
 /// a job only there.
@@ -67,6 +19,11 @@ pub fn process_limit() -> Option<u64> {
 /// Returns the resident memory of this process, in bytes.
 pub fn resident_memory() -> Option<u64> {
     bytes_in("/proc/self/status", "VmRSS:")
+}
+
+/// Returns the resident memory that the kernel cannot reclaim, in bytes.
+pub(super) fn anonymous_memory() -> Option<u64> {
+    bytes_in("/proc/self/status", "RssAnon:")
 }
 
 /// Returns the host's memory in bytes, or the cgroup limit of a container or service if that is
@@ -107,7 +64,7 @@ fn group_limit(root: &Path, groups: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
+    use std::{fs, io};
 
     use super::*;
 

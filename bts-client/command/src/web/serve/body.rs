@@ -3,11 +3,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use axum::body::{Body, Bytes, HttpBody};
+use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::header;
 use axum::middleware::Next;
-use bts_link::os::memory;
+use bts_link::os::budget::Reservation;
 use futures_util::{StreamExt, TryStreamExt};
 use serde::Deserializer;
 use serde::de::{self, DeserializeOwned, MapAccess, Visitor};
@@ -25,31 +25,48 @@ const OPTIONS_BYTES_MAX: usize = 4 << 20;
 /// Collects the body in one buffer.
 pub(super) async fn collect(State(server): Shared, request: Request, next: Next) -> Answer {
     let (head, body) = request.into_parts();
-    let mut all = Vec::new();
-    let reserve = |all: &mut Vec<u8>, bytes: u64| {
-        if (all.len() as u64).saturating_add(bytes) > server.size_limit {
-            return Err(Kind::TooLarge.because("the body is too large: raise --size-limit"));
-        }
-        memory::reserve(all, bytes as usize).map_err(|error| Kind::TooLarge.because(error))
-    };
-    let mut admitted = match reserve(&mut all, body.size_hint().lower()) {
-        Err(refusal) if head.headers.contains_key(header::EXPECT) => return Err(refusal),
-        admitted => admitted,
-    };
+    let size = body.size_hint().lower();
     let mut chunks = body.into_data_stream();
-    let incomplete = |_| Kind::Invalid.because("the body is incomplete");
-    let refusal = loop {
-        if let Err(refusal) = admitted {
-            break refusal;
-        }
-        let Some(chunk) = chunks.try_next().await.map_err(incomplete)? else {
-            return Ok(next.run(Request::from_parts(head, Body::from(all))).await);
-        };
-        admitted = reserve(&mut all, chunk.len() as u64).map(|()| all.extend_from_slice(&chunk));
+    let refusal = match admit(size, server.size_limit).await {
+        Err(refusal) if head.headers.contains_key(header::EXPECT) => return Err(refusal),
+        Err(refusal) => refusal,
+        Ok(mut reservation) => match read(&mut chunks, &mut reservation, server.size_limit).await {
+            Ok(all) => return Ok(next.run(Request::from_parts(head, Body::from(all))).await),
+            Err(refusal) => refusal,
+        },
     };
-    drop(all);
     let _ = tokio::time::timeout(DISCARD_TIME, chunks.any(async |chunk| chunk.is_err())).await;
     Err(refusal)
+}
+
+async fn admit(size: u64, limit: u64) -> Result<Reservation, Problem> {
+    check_size(size, limit)?;
+    let reserved = Reservation::wait_for(size, None).await;
+    reserved.map_err(|error| Kind::TooLarge.because(error))
+}
+
+async fn read(
+    chunks: &mut BodyDataStream,
+    reservation: &mut Reservation,
+    limit: u64,
+) -> Result<Vec<u8>, Problem> {
+    let mut all = Vec::new();
+    let incomplete = |_| Kind::Invalid.because("the body is incomplete");
+    while let Some(chunk) = chunks.try_next().await.map_err(incomplete)? {
+        check_size((all.len() + chunk.len()) as u64, limit)?;
+        let reserved = reservation.extend(&mut all, chunk.len());
+        reserved.map_err(|error| Kind::TooLarge.because(error))?;
+        all.extend_from_slice(&chunk);
+    }
+    reservation.note_copied();
+    Ok(all)
+}
+
+fn check_size(size: u64, limit: u64) -> Result<(), Problem> {
+    if size > limit {
+        return Err(Kind::TooLarge.because("the body is too large: raise --size-limit"));
+    }
+    Ok(())
 }
 
 /// Parses a JSON object, whatever the content type is. An empty body means `{}`.
