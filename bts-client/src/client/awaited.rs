@@ -50,7 +50,6 @@ impl Default for Awaited {
 
 impl Awaited {
     /// Returns the right to wait with a waiter of one's own, unless too many calls do so.
-    #[cfg_attr(not(feature = "tasks"), expect(dead_code))]
     pub(crate) fn direct(&self) -> Option<SemaphorePermit<'_>> {
         self.direct.try_acquire().ok()
     }

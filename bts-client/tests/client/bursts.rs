@@ -113,3 +113,30 @@ async fn awaited_results_share_waiters() -> Tested {
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn burst_of_wait_nones_leaves_waiters_for_other_calls() -> Tested {
+    let (_cluster, client, space) = alone().await?;
+    space.out(("job",)).await?;
+    let waits = || try_join_all((0..500).map(|_| space.wait_none(template!["job"])));
+    let waiters = async || -> Tested<_> {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let report = client.inspect(Duration::MAX).await?.remove(0).report;
+        Ok(report.map_or(0, |report| report.waiters))
+    };
+    let most_waiters = async {
+        let mut most = 0;
+        for _ in 0..12 {
+            most = most.max(waiters().await?);
+        }
+        Tested::Ok(most)
+    };
+    tokio::select! {
+        ended = waits() => panic!("the waits ended with {ended:?}"),
+        // The replica may also have the waiters that the client has just cancelled.
+        most = most_waiters => assert!(most? <= 2 * 256),
+    }
+    while waiters().await? > 0 {}
+    tokio::try_join!(waits(), space.take(template!["job"]))?;
+    Ok(())
+}

@@ -65,7 +65,9 @@ impl<M: Mode> Space<M> {
     /// Lets the status reports of the replicas show a long wait, as a read that nothing can match.
     async fn announce(&self, template: &Template) -> ! {
         self.entries.shared.sleep(POLL_DELAY_MAX).await;
-        if let Ok(stored) = self.encode_template(template) {
+        if let Some(_permit) = self.entries.shared.awaited.direct()
+            && let Ok(stored) = self.encode_template(template)
+        {
             let nothing = VersionId::written(self.entries.name.clone(), NOBODY, Session(0), Seq(0));
             let stored = stored.with_origin(Origin::Entry(Box::new(nothing)));
             let entries = self.entries.with_timeout(Timeout::Never);
@@ -124,8 +126,12 @@ impl<M: Mode> Space<M> {
     }
 
     /// Waits until the entry of a match no longer matches, or needs a finisher. Never returns after
-    /// an error, so that the polls continue at their slowest rate.
+    /// an error, or if the client has too many waiters, so that the polls continue at their slowest
+    /// rate.
     async fn ended(&self, template: &Template, found: &FoundVersion) {
+        let Some(_permit) = self.entries.shared.awaited.direct() else {
+            return pending().await;
+        };
         let entry = Origin::Entry(Box::new(found.id.at(0)));
         let template = template.clone().with_origin(entry);
         let options = WatchOptions {
