@@ -87,9 +87,8 @@ pub(crate) async fn keys(entries: &Entries, prefix: &str) -> Result<Vec<KeyInfo>
 
 #[cfg(feature = "tasks")]
 pub(crate) async fn count(entries: &Entries) -> Result<u64, Error> {
-    let with_value = template(KEY, "", Pattern::Exact(true.into()));
     let keys = entries.unrestricted(entries.name.keys());
-    keys.total(with_value).await
+    keys.total(with_value(KEY, "")).await
 }
 
 pub(crate) async fn delete(entries: &Entries, prefix: &str) -> Result<Removal, Error> {
@@ -98,8 +97,7 @@ pub(crate) async fn delete(entries: &Entries, prefix: &str) -> Result<Removal, E
         let stored = key::parse(&found.tuple).map(|(stored, _)| stored);
         ready(stored.is_some_and(|stored| key_name(&found.id, stored, prefix).is_some()))
     };
-    let with_value = template(KEY, prefix, Pattern::Exact(true.into()));
-    let listed = keys.list_with(with_value, Partial::Confirm, Fields::Names);
+    let listed = keys.list_with(with_value(KEY, prefix), Partial::Confirm, Fields::Names);
     let meant = listed.try_filter(is_meant);
     removal::total(meant.map_ok(|found| keys.remove_if_unused(found)).boxed()).await
 }
@@ -111,8 +109,7 @@ pub(crate) async fn page(
     limit: usize,
 ) -> Result<Page<(KeyInfo, Field)>, Error> {
     let keys = entries.unrestricted(entries.name.keys());
-    let with_value = template(KEY, prefix, Pattern::Exact(true.into()));
-    let listed = keys.page_after(with_value, cursor).await?;
+    let listed = keys.page_after(with_value(KEY, prefix), cursor).await?;
     let mut page = listed.take(Order::Ascending, limit, |found| {
         let (stored, value) = key::parse(&found.tuple)?;
         let value = untyped(value?).into_owned();
@@ -169,6 +166,10 @@ pub(super) fn template(namespace: &str, prefix: &str, has_value: Pattern) -> Tem
     Template::new(vec![Pattern::Prefix(stored), has_value, Pattern::Any])
 }
 
+fn with_value(namespace: &str, prefix: &str) -> Template {
+    template(namespace, prefix, Pattern::Exact(true.into()))
+}
+
 /// Returns the results of `describe` for the keys that have a value. `describe` also gets the stored
 /// name, but not the value.
 async fn list<T>(
@@ -182,7 +183,10 @@ async fn list<T>(
         ready(Ok(stored.and_then(|stored| describe(&found, stored))))
     };
     let keys = entries.unrestricted(entries.name.keys());
-    let with_value = template(namespace, prefix, Pattern::Exact(true.into()));
-    let listed = keys.list_with(with_value, Partial::Confirm, Fields::Names);
+    let listed = keys.list_with(
+        with_value(namespace, prefix),
+        Partial::Confirm,
+        Fields::Names,
+    );
     listed.try_filter_map(describe).try_collect().await
 }

@@ -172,9 +172,12 @@ impl Census {
         let is_in_job =
             |group: &&(Vec<Field>, u64)| parse_group(&group.0).is_some_and(|it| it.2.is_some());
         let in_jobs = checked.iter().filter(is_in_job).map(|group| group.1).sum();
-        for (submitter, groups) in Box::pin(checked_by_submitter(entries, in_jobs)).await? {
-            for (fields, number) in groups {
-                census.add_job(space, submitter, &fields, number);
+        // A hint needs no jobs, and must not list tasks.
+        if matches!(on_overflow, OnOverflow::List) {
+            for (submitter, groups) in Box::pin(checked_by_submitter(entries, in_jobs)).await? {
+                for (fields, number) in groups {
+                    census.add_job(space, submitter, &fields, number);
+                }
             }
         }
         for (fields, number) in workers {

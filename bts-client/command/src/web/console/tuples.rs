@@ -47,7 +47,8 @@ pub(super) async fn page(request: Request) -> Answer {
 
 /// Answers with one whole field of a tuple that a page has shown.
 pub(super) async fn download(request: Request) -> Answer {
-    let (space, given) = (raw_space(&request).await?.without_timeout(), &request.given);
+    let space = raw_space(&request).await?.without_timeout();
+    let given = &request.given;
     let tuple = find(
         &space,
         parse_template(&given.search)?,

@@ -40,7 +40,8 @@ impl Walks {
         filter: &TaskFilter,
         is_wanted: &(dyn Fn(&TaskInfo) -> bool + Sync),
     ) -> Result<(Vec<TaskInfo>, Option<String>), Error> {
-        let (queue, given) = (request.queue()?, &request.given);
+        let queue = request.queue()?;
+        let given = &request.given;
         let (name, number) = given.cursor.split_once('.').unwrap_or_default();
         let walk = self.named(format!(
             "{:?}",
