@@ -240,12 +240,61 @@ def test_by_products_stay_with_their_output(workflow):
     assert [workflow.read(it) for it in ("count", "reads.bam.bai", "mine", "ledger")] == ["reads\nindex\n", "index\n", "of the user", "old\n"]
     assert sorted(os.listdir(workflow.directory)) == [".snakemake", "Snakefile", "count", "ledger", "mine", "reads.bam", "reads.bam.bai"]
     assert "the job used ledger, sub/file, which" in workflow.run("far", "lost", "--config", "text=index", *PRIVATE, status=1)
-    assert "local may need sub/file" in workflow.run("far", "local", "--config", "text=index", *PRIVATE, status=1)
+    assert "local may need ledger" in workflow.run("far", "local", "--config", "text=index", *PRIVATE, status=1)
     workflow.run("far", "count", "--forceall", "--config", "text=new", *PRIVATE)
     assert workflow.read("count") == "reads\nnew\n"
     workflow.write({"reads.bam.bai": "edited"})
     assert "it wrote a new reads.bam.bai, but" in workflow.run("far", "count", "--forceall", "--config", "text=third", *PRIVATE, status=1)
     assert workflow.read("reads.bam.bai") == "edited"
+
+
+def test_job_can_test_for_the_withheld_files_that_it_names(workflow):
+    snakefile = """
+        rule probe:
+            input: "private/a.bam"
+            output: "out"
+            shell: "for name in {input}.bai hidden/flag hidden/absent; do [ -e $name ] && echo yes || echo no; done >{output}"
+        """
+    workflow.write({"Snakefile": snakefile, **dict.fromkeys(["private/a.bam", "private/a.bam.bai", "hidden/flag"], "text")})
+    (workflow.directory / "private").chmod(0o700)
+    workflow.run("far", "--bts-hide", "hidden", *PRIVATE)
+    assert workflow.read("out") == "yes\nyes\nno\n"
+
+
+def test_local_job_reads_no_outdated_file(workflow):
+    snakefile = """
+        rule remote:
+            output: "a"
+            shell: "touch a; mkdir parts; echo new | tee parts/1 >.ledger"
+        rule by_pattern:
+            input: "a"
+            localrule: True
+            shell: "cat .led* || true"
+        """
+    workflow.write({"Snakefile": snakefile, ".ledger": "old"})
+    assert "by_pattern may need .ledger" in workflow.run("far", "by_pattern", *PRIVATE, status=1)
+    (workflow.directory / ".ledger").unlink()
+    workflow.run("far", "by_pattern", *PRIVATE)
+    workflow.write({"Snakefile": snakefile.replace(".led*", "parts/*")})
+    assert "by_pattern may need parts/1" in workflow.run("far", "by_pattern", *PRIVATE, status=1)
+
+
+def test_attesters_must_agree_on_their_side_files(workflow, config):
+    snakefile = """
+        rule check:
+            output: "{kind}.out"
+            resources: bts_attesters="alice,producer"
+            shell: "touch {output}; for n in $(seq 300); do echo $RANDOM >side-$n; done; [ {wildcards.kind} = same ] || touch $(date +%N)"
+        rule use:
+            input: "same.out"
+            output: "used"
+            shell: "cat side-$((299 + 1)) >used || true"
+        """
+    workflow.write({"Snakefile": snakefile})
+    with worker("far", "--sandbox", "--config", Path(config).with_name("producer.toml")):
+        errors = workflow.run("far", "used", "other.out", "--keep-going", *PRIVATE, status=1)
+    assert "the job used side-300, which" in errors and "differ in the names of the undeclared files" in errors, errors
+    assert (workflow.directory / "same.out").exists() and not (workflow.directory / "other.out").exists()
 
 
 def test_common_log_is_not_kept_in_part(workflow):

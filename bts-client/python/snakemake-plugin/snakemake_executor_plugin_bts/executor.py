@@ -262,14 +262,15 @@ class Executor(RealExecutor):
             raise await self._failure(job, plan, handle, error, is_checked) from None
         finally:
             explaining.cancel()
-        side_files = await self._save_receipt(job, plan, handle) if is_checked else _parsed(result, dict)
+        if is_checked:
+            await self._save_receipt(job, plan, handle)
         if plan.archives:
-            await asyncio.to_thread(self._save_side_files, job, plan, side_files)
+            await asyncio.to_thread(self._save_side_files, job, plan, _parsed(result))
         return result
 
     def _save_side_files(self, job, plan: Plan, report: dict) -> None:
         with self._planning:
-            lost = self._planner.save_side_files(job, plan, report)
+            lost = self._planner.undeclared.save(job, plan.root, plan.outputs, plan.by_products, report)
         if lost:
             self._warn_once(f"{job.name} changed {_listed(lost)} only on its worker, because they are code, hidden, too large, yours, or not beside an output: declare them to keep them", f"lost {job.name}")
 
@@ -300,7 +301,7 @@ class Executor(RealExecutor):
         """Save the logs of a failed task, and return the exception that describes the failure."""
         outputs = await _outputs_of_workers(handle)
         if is_checked:
-            logs = {worker: _report_in(text)[0] for worker, text in outputs.items()}
+            logs = {worker: _logs_in(text) for worker, text in outputs.items()}
             for name in plan.logs:
                 _write(plan.root / name, "".join(f"[{worker}]\n{it[name]}" for worker, it in logs.items() if name in it))
         else:
@@ -319,20 +320,18 @@ class Executor(RealExecutor):
         await _remove(handle)
         return _Failed(f"{reason}\nThe full output of the job{where} is in {path}", [path])
 
-    async def _save_receipt(self, job, plan: Plan, handle: bts.aio.Handle) -> dict:
-        """Save the receipt and the logs, and return the side files. One attester must not be able to conceal a file."""
+    async def _save_receipt(self, job, plan: Plan, handle: bts.aio.Handle) -> None:
+        """Save the receipt, and the logs of one agreeing attester."""
         verdict = (await handle.info()).verdict
         agreed = verdict.names("agreed")
         outputs = await _outputs_of_workers(handle)
-        reports = [_report_in(outputs.get(it, "")) for it in sorted(agreed)]
-        logs = reports[0][0]
+        logs = _logs_in(outputs.get(min(agreed), ""))
         for name in plan.logs:
             _write(plan.root / name, logs.get(name, ""))
         path = self._receipts.save(plan, verdict.receipt)
         self.logger.info(f"bts: {', '.join(agreed)} agree on the outputs of {job.name}; the receipt is {path}")
         if differed := verdict.names("differed"):
             self._warn_once(f"{', '.join(differed)} returned different outputs for {job.name}")
-        return {name: size for _, sizes in reports for name, size in sizes.items() if size is not None}
 
 
 class _Warnings(logging.Handler):
@@ -364,22 +363,16 @@ async def _outputs_of_workers(handle: bts.aio.Handle) -> dict[str, str]:
     return outputs
 
 
-def _parsed(text, kind: type):
-    """Parse JSON from an untrusted worker. Return an empty value if the JSON is invalid."""
+def _parsed(text) -> dict:
+    """Parse a JSON object from an untrusted worker. Return an empty one if the JSON is invalid."""
     with contextlib.suppress(ValueError, TypeError, RecursionError):
-        return _of_kind(json.loads(text), kind)
-    return kind()
+        if isinstance(value := json.loads(text), dict):
+            return value
+    return {}
 
 
-def _of_kind(value, kind: type):
-    return value if isinstance(value, kind) else kind()
-
-
-def _report_in(output: str) -> tuple[dict[str, str], dict]:
-    """Return the logs and the side files of an attester."""
-    report = _parsed(output.rpartition(LOGS_MARK)[2], dict)
-    logs = {name: text for name, text in _of_kind(report.get("logs"), dict).items() if isinstance(text, str)}
-    return logs, _of_kind(report.get("side_files"), dict)
+def _logs_in(output: str) -> dict[str, str]:
+    return {name: text for name, text in _parsed(output.rpartition(LOGS_MARK)[2]).items() if isinstance(text, str)}
 
 
 def _listed(names: list) -> str:
@@ -389,7 +382,9 @@ def _listed(names: list) -> str:
 def _differences(verdict: bts.Verdict) -> str:
     answers = [it for it in verdict.votes if it.files]
     names = sorted({name for it in answers for name in it.files if len({other.files.get(name) for other in answers}) > 1})
-    return f"\nThe attesters differ in {_listed(names)}. A checked rule must be deterministic." if names else ""
+    if names:
+        return f"\nThe attesters differ in {_listed(names)}. A checked rule must be deterministic."
+    return "\nThe attesters differ in the names of the undeclared files that the job leaves: remove these in the rule." if len(answers) > 1 else ""
 
 
 def _write(path: Path, text: str) -> None:

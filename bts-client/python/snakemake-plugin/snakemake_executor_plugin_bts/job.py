@@ -21,9 +21,8 @@ import side_files  # noqa: E402
 from protocol import EXCHANGE, FILES_MAX, IMPLICIT_CODE, IN_SANDBOX, LOGS_MARK, NAMES_MAX, UNSHARED, VERSION, stem_of  # noqa: E402
 from stand_ins import StandIns  # noqa: E402
 
-# A task keeps the last 96 KiB of its log, where an attester reports its logs and this many of its side files.
+# A task keeps the last 96 KiB of its log, where an attester reports its logs.
 LOGS_BYTES_MAX = 64 << 10
-REPORTED_MAX = 200
 # A failed task keeps this many bytes of partial output.
 PARTIAL_OUTPUT_BYTES_MAX = 15 << 20
 # With this exit code, `bts tasks work` leaves the task to other workers.
@@ -147,7 +146,8 @@ def run_private(task: dict) -> int:
     for name in logs if sizes is None else task["outputs"] + task["logs"]:
         replace_links(name)
     if IS_CHECKED:
-        print_logs(logs, sizes or {})
+        print_side_files(task, sizes or {})
+        print_logs(logs)
     elif sizes is None:
         keep_only(logs, task["outputs"] + [it for it in task["logs"] if os.path.islink(it)])
     else:
@@ -273,14 +273,20 @@ def end_of(file: str, length: int) -> bytes:
         return (f"[... {omitted} bytes omitted ...]\n".encode() if omitted else b"") + opened.read(length)
 
 
-def print_logs(logs: list[str], sizes: dict[str, int | None]) -> None:
+def print_side_files(task: dict, sizes: dict[str, int | None]) -> None:
+    """Make the side files a part of the result, so that one attester can neither conceal nor invent a file. Their sizes may differ."""
+    if sizes:
+        json.dump({name: size and 1 for name, size in sizes.items()}, sys.stdout, sort_keys=True)
+        print(f"the job changed the undeclared files {shown(task, sizes)}", file=sys.stderr)
+
+
+def print_logs(logs: list[str]) -> None:
     """Print logs to stderr, because attesters must agree on all that they return. Only the submitter can read an attester's stderr."""
     length = LOGS_BYTES_MAX
-    sizes = {it: sizes[it] for it in sorted(sizes, key=len)[:REPORTED_MAX]}
-    report = lambda: json.dumps({"logs": {it: end_of(it, length).decode(errors="replace") for it in logs}, "side_files": sizes})
+    report = lambda: json.dumps({it: end_of(it, length).decode(errors="replace") for it in logs})
     while length and len(text := report()) > LOGS_BYTES_MAX:
         length = length * 3 // 4
-    if logs or sizes:
+    if logs:
         print(f"\n{LOGS_MARK}{text}", file=sys.stderr)
 
 

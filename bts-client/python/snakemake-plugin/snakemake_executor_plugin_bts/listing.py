@@ -37,8 +37,8 @@ class Scope:
     neighborhoods: set[str]
     """Further directories, whose own entries are listed."""
     hidden: set[str]
-    known: set[str]
-    """The files that are listed in any directory, with their parents."""
+    is_known: Callable[[str], bool]
+    """Whether a path is listed in any directory."""
     sent: set[str]
     parents: set[str]
     """The directories that exist on the worker, because they hold sent or returned files."""
@@ -99,7 +99,7 @@ class Listing:
                 path = entry.path
                 if entry.name in _OMITTED or entry.name.startswith(".snakemake") or path in scope.sent or scope.is_omitted(path):
                     continue
-                if not is_shown and path not in scope.parents and path not in scope.known:
+                if not is_shown and path not in scope.parents and not scope.is_known(path):
                     self.closed.add(directory)
                 elif entry.is_symlink() and path not in scope.parents:
                     self._pending_links.append((path, is_in_tree))

@@ -24,12 +24,13 @@ from .by_products import ByProducts
 from .comparison import describe, files_read_by, is_within, members, name_of, unfilled_texts_of
 from .hashes import files_below, fingerprint
 from .lineage import Lineage
-from .listing import Listing, Scope, with_parents
+from .listing import Listing, with_parents
 from .patches import job_arguments
-from .protocol import FILES_MAX, VERSION, stem_of
+from .protocol import FILES_MAX, VERSION
 from .resources import number_of
 from .run import Run
 from .sources import Sources, absolute, common_directory, companions_of_environment
+from .undeclared import UndeclaredFiles
 
 # These options name places on the submitter's host.
 _LOCAL_OPTIONS = {"--directory", "--configfiles", "--shared-fs-usage", "--runtime-source-cache-path", "--scheduler-solver-path"}
@@ -85,6 +86,10 @@ class Planner:
         self._executor.logger.info(f"bts: each job gets the files listed in {listing}")
         return sources
 
+    @cached_property
+    def undeclared(self) -> UndeclaredFiles:
+        return UndeclaredFiles(self._workdir, self._hidden, self.lineage, self.sources, self._by_products)
+
     def shared(self, job) -> Plan:
         """Plan a job that runs in this directory, on a shared file system. No files are transferred."""
         arguments = ["--snakefile", str(self._workflow.main_snakefile), *self._arguments(job)]
@@ -112,22 +117,13 @@ class Planner:
         inputs = self._inputs(job)
         if not is_checked:
             inputs |= self._computed_environments(job)
-        declared = set(map(str, inputs))
-        ancestors = self.lineage.ancestors(declared)
-        lost = self._by_products.lost_by(self._products_of(ancestors))
-        if outdated := sorted(lost.keys() & declared):
-            name = os.path.relpath(outdated[0], self._workdir)
-            raise WorkflowError(f"An earlier job changed {name} only on its worker. Declare the file as an output of that job, with update() if it exists.")
-        own = set(self._products_of(members(job)))
+        declared = set(inputs)
+        inputs |= self.undeclared.sent_with(job, declared)
         inputs |= self.sources.large_files_in(text for it in members(job) for text in unfilled_texts_of(it))
-        inputs.update(map(Path, self._by_products.sent_with(declared) - own - self._by_products.saved_with(own)))
         inputs = set(_without(_outermost(inputs), outputs | logs | {self._workdir / ".snakemake"}))
         root = common_directory([self.sources.base, *(it.parent for it in inputs | outputs | logs)])
         name = lambda path: str(path.relative_to(root))
-        listing = self._listing(root, inputs | copies.keys(), outputs | logs, own, ancestors, is_checked)
-        for path in sorted(lost.keys() - own):
-            if root in Path(path).parents:
-                listing.replace(path, lost[path])
+        listing = self.undeclared.listing(job, root, declared, inputs | copies.keys(), outputs | logs, is_checked)
         plan = Plan("", root, [], *(sorted(map(name, it)) for it in (outputs, logs)))
         archive, listed = self._attach(listing, plan, is_checked)
         single, bundle = self._bundle(inputs, root, FILES_MAX - len(copies) - 3, is_checked)
@@ -160,69 +156,13 @@ class Planner:
             plan.input_hashes = self._input_hashes(job)
         return plan
 
-    def save_side_files(self, job, plan: Plan, report: dict) -> list[str]:
-        """Return the names of the side files that are lost. Fail if an output would keep the index of an earlier run."""
-        directories = {str((plan.root / it).parent) for it in plan.outputs} or {str(self._workdir)}
-        may_save = lambda path: os.path.dirname(path) in directories and path not in self.lineage.planned and not self.sources.could_run(Path(path))
-        lost = self._by_products.save(self._products_of(members(job)), plan.root, report, plan.by_products and plan.root / plan.by_products, may_save)
-        stems = {stem_of(str(plan.root / it)) for it in plan.outputs}
-        is_stale = lambda path: stem_of(path) in stems and os.path.exists(path) and path not in self.lineage.planned and path not in self._by_products.all_saved()
-        if stale := [it for it in lost if is_stale(str(absolute(it, self._workdir)))]:
-            raise WorkflowError(f"it wrote a new {', '.join(stale)}, but BTS replaces no file of yours. Remove the old one, or declare it as an output.")
-        return lost
-
     def check_local(self, job) -> None:
-        """Refuse a local job whose code names a lost file, or whose input has lost its index. Nothing observes what it opens."""
-        inputs = self.lineage.paths(job.input)
-        if job.is_norun or not self._by_products.products():
-            return
-        stems = set(map(stem_of, inputs))
-        for path in self._by_products.lost_by(self._products_of(self.lineage.ancestors(inputs))).keys() - self._products_of([job]):
-            if stem_of(path) in stems or Path(path) in self.sources.named_locally:
-                name = os.path.relpath(path, self._workdir)
-                raise WorkflowError(f"The local job {job.name} may need {name}, which an earlier job changed only on its worker. Declare it as an output of that job.")
-
-    def _products_of(self, jobs: Iterable) -> list[str]:
-        """A job without products gets a name for its side files."""
-        return self.lineage.paths(it for job in jobs for it in job.products() or [f".snakemake/{name_of(job)}"])
+        if not job.is_norun and self._by_products.products():
+            self.undeclared.check_local(job)
 
     def close(self) -> None:
         if "_by_products" in vars(self):
             self._by_products.remove_outdated()
-
-    def _listing(self, root: Path, sent: set[Path], returned: set[Path], own: set[str], ancestors: set, is_checked: bool) -> Listing:
-        """List the files that exist whenever this job runs. Whether the others exist depends on the order of the jobs."""
-        planned = self.lineage.planned
-
-        def is_omitted_product(path: str) -> bool:
-            job = planned.get(path)
-            if job in ancestors:
-                return is_checked and path in self.lineage.paths(it for it in job.output if is_flagged(it, "temp"))
-            # An earlier job may have consulted a checkpoint without having its outputs as inputs.
-            return bool(job) and (is_checked or not job.is_checkpoint)
-
-        omitted = own | self._by_products.saved_with(it for it in self._by_products.products() if it in own or is_omitted_product(it))
-        # A job must not seem to fill the cache of `--cache`.
-        omitted.update(self.lineage.paths(filter(None, [os.environ.get("SNAKEMAKE_OUTPUT_CACHE")])))
-        parents = {str(it.parent) for it in sent | returned}
-        scope = Scope(
-            root=str(root),
-            trees=set(map(str, self.sources.origins)),
-            neighborhoods=parents | {str(it.parent) for it in self.sources.files},
-            hidden=self._hidden,
-            known=self.lineage.raw_inputs,
-            sent=set(map(str, sent | self.sources.files)),
-            parents=with_parents([*parents, *map(str, self.sources.origins), *(str(it.parent) for it in self.sources.files)]),
-            is_omitted=lambda path: path in omitted or (path in planned and is_omitted_product(path)),
-        )
-        listing = Listing(scope)
-        if is_checked:
-            # The receipt covers the listing, so it has neither the directories that other jobs create nor this run's own output.
-            kept = with_parents([*listing.files, *listing.links, *listing.closed]) | scope.parents
-            listing.directories -= with_parents(planned) - kept
-            for stream in "/dev/stdout", "/dev/stderr":
-                listing.files.pop(os.path.realpath(stream), None)
-        return listing
 
     def _attach(self, listing: Listing, plan: Plan, is_checked: bool) -> tuple[Path, Path]:
         """Add the sources and the listing to a plan, and return their paths on the worker. A receipt names one archive with both."""

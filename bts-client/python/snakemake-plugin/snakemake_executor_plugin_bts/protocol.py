@@ -2,11 +2,11 @@
 
 import os
 
-VERSION = 3
+VERSION = 4
 # The result of a worker that does not see the submitter's directory.
 UNSHARED = "/unshared"
 IN_SANDBOX = "sandbox"
-# The prefix of the stderr line with a checked job's logs and side files, as JSON.
+# The prefix of the stderr line with a checked job's logs, as JSON.
 LOGS_MARK = "bts-snakemake logs: "
 EXCHANGE = "BTS_SNAKEMAKE_EXCHANGE"
 # A message lists at most this many files.

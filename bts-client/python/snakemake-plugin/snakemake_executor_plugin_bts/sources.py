@@ -20,7 +20,7 @@ from snakemake.sourcecache import LocalSourceFile
 from snakemake_interface_common.exceptions import WorkflowError
 
 from .comparison import is_within
-from .listing import is_private
+from .listing import is_private, with_parents
 from .passages import Passage, passages_of, words_in
 
 # The size limits for the files that are included by heuristics.
@@ -45,7 +45,7 @@ class Sources:
     """An archive of the sources. Its names are relative to the directory `base`.
 
     `files` are the files in the archive. `large` are the files that the workflow names literally, but that are too large for it.
-    `origins` are the workflow's directories.
+    `origins` are the workflow's directories. `named_remotely` are the existing paths that remote code names, with their parents.
     """
 
     def __init__(self, workflow, workdir: Path, wanted: list[str], hidden: set[str], by_products: set[str], archive: Path) -> None:
@@ -70,6 +70,7 @@ class Sources:
         self.files = set(named)
         self._bytes_left = _ALL_BYTES_MAX
         self._names_of_code: set[str] = set()
+        self.named_remotely: set[str] = set()
         code.update(it for it in named if it.suffix.lower() in _CODE)
         self.named_locally = self._add_named_by(code)
         for path in self._scripts(script_directories):
@@ -143,7 +144,8 @@ class Sources:
             else:
                 used |= passage.identifiers
                 pending += [it for name in sorted(passage.identifiers) for it in unused.pop(name, [])]
-                for path in self._paths_of(passage.words, directory):
+                for path in filter(os.path.lexists, self._paths_of(passage.words, directory)):
+                    self.named_remotely |= with_parents([str(path)])
                     add(path)
         return named_locally
 
