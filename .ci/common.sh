@@ -63,6 +63,23 @@ step() {
     time "$@"
 }
 
+# Runs functions together, because many tests mostly wait. All but the first print their output afterwards.
+together() (
+    logs=$(mktemp -d) status=0
+    trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$logs"' EXIT
+    declare -A processes
+    for name in "${@:2}"; do
+        "$name" &>"$logs/$name" &
+        processes[$name]=$!
+    done
+    "$1"
+    for name in "${@:2}"; do
+        wait "${processes[$name]}" || status=$?
+        cat "$logs/$name"
+    done
+    exit "$status"
+)
+
 # The tests of the console, the packages and the alerts need programs besides Rust.
 install_tools() {
     [[ -n "${CI:-}" && $EUID == 0 ]] && command -v apt-get >/dev/null || return 0

@@ -1,4 +1,4 @@
-# Runs `.ci/run`, `.ci/products`, `.ci/proof`, `.ci/semver` and `.ci/oldest-rust` for each change. As root, the first two install the programs that some tests need.
+# Runs `.ci/run`, `.ci/slow`, `.ci/products`, `.ci/proof`, `.ci/semver` and `.ci/oldest-rust` for each change. As root, the first three install the programs that some tests need.
 name: CI
 
 on:
@@ -17,9 +17,9 @@ jobs:
   run:
     strategy:
       matrix:
-        script: [run, products]
+        script: [run, slow, products]
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 75
     # Tests create network namespaces and small file systems.
     container:
       image: rust:1-bookworm
