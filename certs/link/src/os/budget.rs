@@ -58,7 +58,7 @@ impl Reservation {
     pub fn extend(&mut self, buffer: &mut Vec<u8>, additional: usize) -> io::Result<()> {
         let size = buffer.len().saturating_add(additional);
         let capacity = buffer.try_reserve(additional.max(self.expected));
-        capacity.or(Err(refusal(ErrorKind::OutOfMemory, size)))?;
+        capacity.map_err(|_| refusal(ErrorKind::OutOfMemory, size))?;
         self.grow(additional.saturating_sub(self.expected), size)?;
         self.note_arrived(additional);
         Ok(())
@@ -92,9 +92,7 @@ impl Reservation {
             Ok(_) => self.bytes = own,
             // The other values will also free their resident parts, which are no larger than their
             // reservations.
-            Err(before)
-                if before > self.bytes && fits(own.saturating_sub(before - self.bytes).max(1)) =>
-            {
+            Err(before) if before > self.bytes && fits(own.saturating_sub(before - self.bytes)) => {
                 return Err(refusal(ErrorKind::ResourceBusy, size));
             }
             Err(_) => return Err(refusal(ErrorKind::OutOfMemory, size)),
