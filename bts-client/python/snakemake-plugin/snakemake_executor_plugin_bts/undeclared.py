@@ -26,18 +26,21 @@ class UndeclaredFiles:
     by_products: ByProducts
 
     def sent_with(self, job: Any, inputs: set[Path]) -> set[Path]:
-        """Return the by-products of a job's inputs. Fail if an input is outdated on this host."""
-        declared = set(map(str, inputs))
-        if outdated := sorted(self._lost_before(declared).keys() & declared):
-            name = os.path.relpath(outdated[0], self.workdir)
-            raise WorkflowError(f"An earlier job changed {name} only on its worker. Declare the file as an output of that job, with update() if it exists.")
+        """Return the by-products of a job's inputs."""
         own = set(self._products_of(members(job)))
-        return set(map(Path, self.by_products.sent_with(declared) - own - self.by_products.saved_with(own)))
+        return set(map(Path, self.by_products.sent_with(set(map(str, inputs))) - own - self.by_products.saved_with(own)))
 
     def listing(self, job: Any, root: Path, inputs: set[Path], sent: set[Path], returned: set[Path], is_checked: bool) -> Listing:
-        """List the files that exist whenever this job runs. Whether the others exist depends on the order of the jobs."""
+        """List the files that exist whenever this job runs. Whether the others exist depends on the order of the jobs.
+
+        Fail if an input is outdated on this host.
+        """
         planned, own = self.lineage.planned, set(self._products_of(members(job)))
         ancestors = self.lineage.ancestors(map(str, inputs))
+        lost = self._lost_by(ancestors)
+        if outdated := sorted(lost.keys() & map(str, inputs)):
+            name = os.path.relpath(outdated[0], self.workdir)
+            raise WorkflowError(f"An earlier job changed {name} only on its worker. Declare the file as an output of that job, with update() if it exists.")
 
         def is_omitted_product(path: str) -> bool:
             producer = planned.get(path)
@@ -70,7 +73,7 @@ class UndeclaredFiles:
             listing.directories -= with_parents(planned) - kept
             for stream in "/dev/stdout", "/dev/stderr":
                 listing.files.pop(os.path.realpath(stream), None)
-        for path, size in sorted(self.by_products.lost_by(self._products_of(ancestors)).items()):
+        for path, size in sorted(lost.items()):
             if path not in own and root in Path(path).parents:
                 listing.replace(path, size)
         return listing
@@ -85,7 +88,8 @@ class UndeclaredFiles:
         lost = self.by_products.save(self._products_of(members(job)), root, report, root / archive if archive else None, may_save)
         stems = {stem_of(str(root / it)) for it in outputs}
         paths = {str(absolute(it, self.workdir)): it for it in lost}
-        if stale := [name for path, name in paths.items() if stem_of(path) in stems and self._is_users(path)]:
+        of_user = self._of_user(it for it in paths if stem_of(it) in stems)
+        if stale := [name for path, name in paths.items() if path in of_user]:
             raise WorkflowError(f"it wrote a new {', '.join(stale)}, but BTS replaces no file of yours. Remove the old one, or declare it as an output.")
         return lost
 
@@ -93,18 +97,22 @@ class UndeclaredFiles:
         """Nothing observes a local job. Refuse it if it could read the old version of a lost file, or if it seems to need a lost file."""
         inputs, own = self.lineage.paths(job.input), self._products_of([job])
         stems, directories = set(map(stem_of, inputs)), with_parents([*inputs, *own])
-        for path in sorted(self._lost_before(inputs).keys() - own):
+        lost = self._lost_by(self.lineage.ancestors(inputs)).keys() - own
+        of_user = self._of_user(lost)
+        for path in sorted(lost):
             is_named = any(Path(it) in self.sources.named_locally for it in {path} | with_parents([path]) - directories)
-            if is_named or stem_of(path) in stems or self._is_users(path):
-                advice = ", or remove your old version" if self._is_users(path) else ""
+            if is_named or stem_of(path) in stems or path in of_user:
+                advice = ", or remove your old version" if path in of_user else ""
                 name = os.path.relpath(path, self.workdir)
                 raise WorkflowError(f"The local job {job.name} may need {name}, which an earlier job changed only on its worker. Declare it as an output of that job{advice}.")
 
-    def _is_users(self, path: str) -> bool:
-        return os.path.exists(path) and path not in self.lineage.planned and path not in self.by_products.all_saved()
+    def _of_user(self, paths: Iterable[str]) -> set[str]:
+        """Return the files that exist on this host, and that no job has written."""
+        existing = {it for it in paths if os.path.exists(it) and it not in self.lineage.planned}
+        return existing and existing - self.by_products.all_saved()
 
-    def _lost_before(self, inputs: Iterable[str]) -> dict[str, int | None]:
-        return self.by_products.lost_by(self._products_of(self.lineage.ancestors(inputs)))
+    def _lost_by(self, jobs: Iterable[Any]) -> dict[str, int | None]:
+        return self.by_products.lost_by(self._products_of(jobs))
 
     def _products_of(self, jobs: Iterable[Any]) -> list[str]:
         """A job without products gets a name for its side files."""
