@@ -22,6 +22,7 @@ import tomllib
 from snakemake.common.tests import TestWorkflowsLocalStorageBase
 
 from snakemake_executor_plugin_bts import ExecutorSettings, hashes
+from snakemake_executor_plugin_bts.executor import _differences
 from snakemake_executor_plugin_bts.passages import passages_of
 from snakemake_executor_plugin_bts.stand_ins import StandIns
 
@@ -241,6 +242,10 @@ def test_by_products_stay_with_their_output(workflow):
     assert sorted(os.listdir(workflow.directory)) == [".snakemake", "Snakefile", "count", "ledger", "mine", "reads.bam", "reads.bam.bai"]
     assert "the job used ledger, sub/file, which" in workflow.run("far", "lost", "--config", "text=index", *PRIVATE, status=1)
     assert "local may need ledger" in workflow.run("far", "local", "--config", "text=index", *PRIVATE, status=1)
+    aside = [(workflow.directory / it).rename(workflow.directory / f"{it}.old") for it in ("ledger", "mine")]
+    assert "local may need sub/file" in workflow.run("far", "local", "--config", "text=index", *PRIVATE, status=1)
+    for path in aside:
+        path.rename(path.with_suffix(""))
     workflow.run("far", "count", "--forceall", "--config", "text=new", *PRIVATE)
     assert workflow.read("count") == "reads\nnew\n"
     workflow.write({"reads.bam.bai": "edited"})
@@ -295,6 +300,11 @@ def test_attesters_must_agree_on_their_side_files(workflow, config):
         errors = workflow.run("far", "used", "other.out", "--keep-going", *PRIVATE, status=1)
     assert "the job used side-300, which" in errors and "differ in the names of the undeclared files" in errors, errors
     assert (workflow.directory / "same.out").exists() and not (workflow.directory / "other.out").exists()
+
+
+def test_attesters_that_agree_are_not_said_to_differ():
+    votes = [bts.Vote(it, it, "agreed", None, "result", {"out": "hash"}, None) for it in "ab"]
+    assert _differences(bts.Verdict(3, 0, True, votes, None)) == ""
 
 
 def test_common_log_is_not_kept_in_part(workflow):

@@ -384,7 +384,7 @@ def _differences(verdict: bts.Verdict) -> str:
     names = sorted({name for it in answers for name in it.files if len({other.files.get(name) for other in answers}) > 1})
     if names:
         return f"\nThe attesters differ in {_listed(names)}. A checked rule must be deterministic."
-    return "\nThe attesters differ in the names of the undeclared files that the job leaves: remove these in the rule." if len(answers) > 1 else ""
+    return "\nThe attesters differ in the names of the undeclared files that the job leaves: remove these in the rule." if len({it.sha256 for it in answers}) > 1 else ""
 
 
 def _write(path: Path, text: str) -> None:
