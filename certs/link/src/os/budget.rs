@@ -54,7 +54,7 @@ impl Reservation {
         Ok(reservation)
     }
 
-    /// Makes room in a buffer, unless this process could not copy the longer buffer afterwards.
+    /// Reserves capacity in a buffer. Fails if a copy of the longer buffer would exceed the budget.
     pub fn extend(&mut self, buffer: &mut Vec<u8>, additional: usize) -> io::Result<()> {
         let size = buffer.len().saturating_add(additional);
         let capacity = buffer.try_reserve(additional.max(self.expected));
